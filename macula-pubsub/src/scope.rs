@@ -11,12 +11,14 @@
 //! All layers use mesh names, and only a gateway shows its clients the local ones. This module performs no I/O.
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{PoisonError, RwLock};
 
 use macula_proto::patterns::{intersection, matches_plus};
 use macula_proto::spelling::push_level;
 use macula_proto::{Name, NameError, NodeId, Realm};
+use tokio::sync::watch;
 
 use crate::{Pattern, PatternError};
 
@@ -50,6 +52,7 @@ pub struct Scope {
     /// The mesh patterns of `rules.import`.
     imports: Vec<Pattern>,
     members: RwLock<BTreeSet<NodeId>>,
+    met: AssertUnwindSafe<watch::Sender<BTreeSet<NodeId>>>,
     generation: AtomicU64,
 }
 
@@ -72,6 +75,7 @@ impl Scope {
             former_prefix: None,
             rules,
             members: RwLock::default(),
+            met: AssertUnwindSafe::default(),
             generation: AtomicU64::new(0),
         })
     }
@@ -127,6 +131,25 @@ impl Scope {
         let mut members = self.members.write().unwrap_or_else(PoisonError::into_inner);
         let has_changed = if is_member { members.insert(node) } else { members.remove(&node) };
         self.generation.fetch_add(has_changed.into(), SeqCst);
+        self.met.send_if_modified(|met| !is_member && met.remove(&node));
+    }
+
+    /// Returns whether `node` is a member that has been connected to this node, in any run.
+    ///
+    /// Only these members are waited for. Any other may be a dead board that this one replaces.
+    pub fn has_met(&self, node: &NodeId) -> bool {
+        self.met.borrow().contains(node)
+    }
+
+    /// Adds a member, and records that this node has [met](Self::has_met) it.
+    pub fn meet(&self, node: NodeId) {
+        self.set_member(node, true);
+        self.met.send_if_modified(|met| met.insert(node));
+    }
+
+    /// Watches the members that this node has [met](Self::has_met).
+    pub fn watch_met(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.met.subscribe()
     }
 
     /// Returns a counter that increases whenever the members change.

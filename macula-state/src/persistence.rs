@@ -34,8 +34,8 @@ use crate::error::StateError;
 use crate::outbox::Durability;
 use crate::saved::{SaveNumber, Saved};
 
-/// Delays before a failed write is retried.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(16));
+/// Delays before a failed write is retried. Retained values are refused until one succeeds.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
 
 /// Time after which a write is synced although nothing waits for it.
 const SYNC_DELAY: Duration = Duration::from_secs(15);

@@ -470,6 +470,7 @@ impl Replica {
         let before = self.author.last_in(self.table.get(id).map(|entry| &entry.object));
         let is_news = self.is_news(id, change);
         self.table.discard_future_value(id, horizon, change);
+        self.discard_revoked_value(id, change);
         match self.table.join(id, change) {
             Ok((true, shed)) => {
                 self.tally.taken += 1;

@@ -84,6 +84,11 @@ pub trait Proofs: Send + Sync + 'static {
     fn is_scoped(&self, _name: &Name) -> bool {
         false
     }
+
+    /// Returns whether the author of a stored value has been revoked. Peers then reject the value, so they cannot outrank it.
+    fn is_revoked(&self, _value: &Bytes) -> bool {
+        false
+    }
 }
 
 /// A replica's handle to the [`Proofs`], once they are installed.
@@ -144,6 +149,22 @@ impl Written {
 }
 
 impl Replica {
+    /// Discards a scope's value if its author has been revoked, and its stamp would keep `change` from replacing it.
+    pub(super) fn discard_revoked_value(&mut self, id: &ObjectId, change: &Delta) {
+        let (Kind::Sealed, Some(proofs), Some(new)) = (id.kind, &self.sealed.0, change.register()) else {
+            return;
+        };
+        let Some(old) = self.table.register(id).filter(|old| old.stamp() > new.stamp()) else { return };
+        let is_revoked = |register: &Register| register.raw().map(|value| proofs.is_revoked(value));
+        // The nodes of a scope sign such a value again.
+        if self.crossing.is_none()
+            && (is_revoked(old), is_revoked(new)) == (Some(true), Some(false))
+            && proofs.is_scoped(&id.name)
+        {
+            self.table.set_register_in_memory(id, Register::default());
+        }
+    }
+
     /// Returns whether a register has a value that wins over `written`.
     pub(super) fn is_superseded(&self, now: Now, id: &ObjectId, written: Written) -> bool {
         let stamp = self.get(id).and_then(|entry| entry.object.stamp());

@@ -40,6 +40,12 @@ impl Boundary {
         }
     }
 
+    /// Returns whether a subscription is that of a proxy with the same scope, which alone [announces](Self::patterns) all of it.
+    pub(crate) fn is_claimed_by(&self, definition: &wire::DurableDefinition) -> bool {
+        let whole = self.0.as_ref().map(|scope| scope.pattern().as_str());
+        definition.is_proxy() && definition.internal_patterns.iter().any(|it| Some(it.as_str()) == whole)
+    }
+
     /// Returns whether nodes outside the scope may get this node's messages on `topic`.
     pub(crate) fn may_leave(&self, realm: &Realm, topic: &Name) -> bool {
         self.0.as_ref().is_none_or(|scope| scope.may_leave(realm, topic))

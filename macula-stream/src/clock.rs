@@ -74,6 +74,18 @@ struct PeerClocks {
     was_trusted: bool,
 }
 
+impl PeerClocks {
+    /// Records that a peer's reading, which has taken up to `delay` to arrive, is `timer_lead` milliseconds ahead of the timer.
+    fn record(&mut self, peer: NodeId, timer_lead: i64, delay: Duration) {
+        let low = timer_lead.saturating_sub(self.wall_lead);
+        let high = low.saturating_add_unsigned(delay.as_millis() as u64);
+        let lead = self.leads.entry(peer).or_default();
+        if lead.abs_diff((*lead).clamp(low, high)) >= TOLERANCE_MS.unsigned_abs() {
+            *lead = low;
+        }
+    }
+}
+
 impl MessageClock {
     pub(crate) fn load(timer: Arc<dyn Clock>, wall: Option<Arc<dyn WallClock>>, ledger: &Ledger) -> Self {
         let trust = wall.as_ref().map_or(ClockTrust::Likely, |wall| wall.trust());
@@ -133,14 +145,23 @@ impl MessageClock {
             }
             return None;
         }
-        let low = difference(UnixMillis(reference), timer).saturating_sub(peers.wall_lead);
-        let high = low.saturating_add_unsigned(delay.as_millis() as u64);
-        let lead = peers.leads.entry(peer).or_default();
-        if lead.abs_diff((*lead).clamp(low, high)) >= TOLERANCE_MS.unsigned_abs() {
-            *lead = low;
-        }
+        peers.record(peer, difference(UnixMillis(reference), timer), delay);
         peers.source = Some(peer);
         Some(timeline.compare(timer, UnixMillis(reference), delay))
+    }
+
+    /// Like [`compare`](Self::compare), for a peer that may get no messages. A node that goes by the clock of another
+    /// connected peer continues to do so.
+    pub(crate) fn observe(&self, peer: NodeId, reference: u64, delay: Duration) {
+        {
+            let (timeline, timer) = self.advance();
+            let mut peers = self.peers();
+            let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
+            if reference > 0 && has_source && timeline.is_borrowed() {
+                return peers.record(peer, difference(UnixMillis(reference), timer), delay);
+            }
+        }
+        self.compare(peer, reference, delay);
     }
 
     /// Returns the milliseconds by which a peer's trusted clock is ahead. The value changes only if a clock does.

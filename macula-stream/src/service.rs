@@ -568,6 +568,15 @@ impl<T: Transport> Durable<T> {
         self.shared.unrouted.on_informed(&mut self.shared.store.ledger());
     }
 
+    /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.
+    pub fn scope_claimants(&self) -> Vec<NodeId> {
+        let ledger = self.shared.store.ledger();
+        let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
+        let claims =
+            |it: &&Destination| !it.is_closed && self.shared.matcher.boundary.is_claimed_by(&it.definition);
+        destinations.filter(claims).filter_map(Destination::remote_owner).collect()
+    }
+
     /// Records that the node has joined its mesh, or has found that it is the first member.
     pub fn set_joined(&self) {
         self.shared.unrouted.on_joined(&self.shared.store.ledger());

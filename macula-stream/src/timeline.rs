@@ -173,6 +173,11 @@ impl Timeline {
         peer
     }
 
+    /// Returns whether the current time is that of a peer.
+    pub(crate) const fn is_borrowed(&self) -> bool {
+        self.current.is_confirmed && !self.current.is_trusted
+    }
+
     /// Stops relying on the peer that has confirmed the time, because it no longer trusts its own clock.
     pub(crate) fn withdraw_confirmation(&mut self) {
         self.is_disputed = false;

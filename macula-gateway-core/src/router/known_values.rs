@@ -270,17 +270,20 @@ impl KnownValues {
         if path != DeliveryPath::Backlog && from_publisher.is_some_and(covers_value) {
             return false;
         }
+        let was_routed = last_value
+            .and_then(|last| last.payload)
+            .is_some_and(|hash| Some(hash) == self.payload_hash(value));
         // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it,
-        // and so may a refresh from a replica that has not been repaired yet.
-        let is_overwritten =
-            path == DeliveryPath::Correction || path == DeliveryPath::Backlog && from_publisher.is_none();
+        // and so may a lookup or a refresh from a replica that has not been repaired yet.
+        let is_overwritten = path == DeliveryPath::Correction
+            || path == DeliveryPath::Backlog && (from_publisher.is_none() || was_routed);
         if is_durable && qos_header(&value.headers) > Some(QoS::AtMostOnce) && !is_overwritten {
             return false;
         }
         if since_lookup.is_none() {
             return is_lookup_stale;
         }
-        last_value.and_then(|last| last.payload).is_none_or(|hash| Some(hash) != self.payload_hash(value))
+        !was_routed
     }
 
     /// Returns whether an incomplete lookup has missed a value, and no backlog has brought it. None does

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Session;
 use super::host::Host;
+use super::inbox::Inbox;
 use super::state::SessionState;
 use crate::publish::Outgoing;
 
@@ -41,8 +42,8 @@ const SCOPE_TAG: &str = "@scope";
 
 impl Host {
     /// Refreshes retained values whenever subscribers may have missed some. Never returns.
-    pub(super) async fn refresh_retained(self: Arc<Self>) {
-        tokio::join!(self.refresh_after_outages(), self.refresh_new_subscriptions());
+    pub(super) async fn refresh_retained(self: Arc<Self>, inbox: Arc<Inbox>) {
+        tokio::join!(self.refresh_after_outages(&inbox), self.refresh_new_subscriptions());
     }
 
     /// Sends new subscribers the values that were crossing the boundary of a scope during their lookups.
@@ -62,7 +63,7 @@ impl Host {
         }
     }
 
-    async fn refresh_after_outages(&self) {
+    async fn refresh_after_outages(&self, inbox: &Inbox) {
         let router = self.router();
         let mut members = Arc::<[Member]>::default();
         let mut due = None;
@@ -86,9 +87,7 @@ impl Host {
                 if member.id() == self.node().node_id() && previous.len() > 1 && was_outranked(member, before)
                 {
                     // Publishers have briefly taken an earlier process for this one, and dropped its subscriptions.
-                    let are_stored =
-                        self.node().operator().is_outbox_persistent() && !self.replication().has_older();
-                    self.disconnect_reliable_subscribers(are_stored);
+                    self.disconnect_reliable_subscribers(inbox.is_in_use());
                 }
                 router.known_values.lock().peer_returned();
                 let is_urgent = self.may_have_missed_values(&member.id(), before);

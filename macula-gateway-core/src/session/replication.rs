@@ -283,11 +283,6 @@ impl Replication {
         self.0.has_peers.load(Relaxed)
     }
 
-    /// Returns whether a delivery has to wait until the replicas know its number.
-    pub(crate) fn awaits_replicas(&self) -> bool {
-        self.0.peers.lock().values().any(|peer| !peer.may_be_predecessor())
-    }
-
     /// Returns the number of other gateways.
     #[cfg(feature = "testing")]
     pub(crate) fn others(&self) -> usize {

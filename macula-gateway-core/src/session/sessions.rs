@@ -69,7 +69,8 @@ impl Sessions {
         tokio::spawn(boxed(sessions.replication().clone().run(sessions.clone(), reclaiming)));
         tokio::spawn(boxed(sessions.inbox().clone().run(sessions.0.restoring.clone())));
         tokio::spawn(boxed(host.clone().report_overflows()));
-        tokio::spawn(boxed(node.closed().run_until_cancelled_owned(host.clone().refresh_retained())));
+        let refreshing = host.clone().refresh_retained(sessions.inbox().clone());
+        tokio::spawn(boxed(node.closed().run_until_cancelled_owned(refreshing)));
         tokio::spawn(boxed(host.relieve_offline_members()));
         sessions
     }

@@ -619,7 +619,7 @@ impl SessionState {
             && self.subscriptions.replicates_number(delivery, self.presence.is_connected())
             && self.replication.has_replicas()
         {
-            if qos == QoS::ExactlyOnce && !repeated && self.replication.awaits_replicas() {
+            if qos == QoS::ExactlyOnce && !repeated {
                 self.queue.hold_unreplicated(number);
             }
             self.notify(|of| Note::Numbered { of, message: delivery.message.key(), number });

@@ -3020,6 +3020,9 @@ pub struct DurableDigest {
     /// in the opening frame: the sender's clock, if it trusts that
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
+    /// in the opening frame: the sender may lack messages that it has acknowledged
+    #[prost(bool, tag = "3")]
+    pub is_restored: bool,
 }
 /// DURABLE_OPEN. Opens the stream of one subscription's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -177,7 +177,7 @@ macro_rules! with_all_messages {
             DurableDefinition { (1, "name", false, "TYPE_STRING", ""), (2, "patterns", true, "TYPE_STRING", ""), (3, "filter", false, "TYPE_STRING", ""), (4, "is_gateway", false, "TYPE_BOOL", ""), (5, "groups", true, "TYPE_MESSAGE", "DurableGroup"), (6, "drops_oldest", false, "TYPE_BOOL", ""), (7, "backlog_bytes_max", false, "TYPE_UINT64", ""), (8, "is_acknowledged_only", false, "TYPE_BOOL", ""), (9, "internal_patterns", true, "TYPE_STRING", ""), (10, "keeps_unclaimed", false, "TYPE_BOOL", "") }
             DurableGroup { (1, "name", false, "TYPE_STRING", ""), (2, "pattern", false, "TYPE_STRING", "") }
             DurableAnnouncement { (1, "signed", false, "TYPE_BYTES", ""), (2, "absent_secs", false, "TYPE_UINT64", ""), (4, "amendment", false, "TYPE_BYTES", ""), (5, "kept_bytes", false, "TYPE_UINT32", "") }
-            DurableDigest { (1, "sum", false, "TYPE_FIXED64", ""), (2, "unix_ms", false, "TYPE_UINT64", "") }
+            DurableDigest { (1, "sum", false, "TYPE_FIXED64", ""), (2, "unix_ms", false, "TYPE_UINT64", ""), (3, "is_restored", false, "TYPE_BOOL", "") }
             DurableOpen { (1, "subscription", false, "TYPE_FIXED64", ""), (2, "is_volatile", false, "TYPE_BOOL", ""), (3, "predecessor", false, "TYPE_FIXED64", ""), (4, "ordinal", false, "TYPE_UINT64", ""), (5, "adoption", false, "TYPE_UINT64", "") }
             DurableBatch { (1, "is_deflated", false, "TYPE_BOOL", ""), (2, "continues", false, "TYPE_BOOL", ""), (3, "sent_ms", false, "TYPE_UINT64", "") }
             DurableStored { (1, "batches", false, "TYPE_UINT64", ""), (2, "adoptions", false, "TYPE_UINT64", ""), (3, "unix_ms", false, "TYPE_UINT64", ""), (4, "keeps_live_copies", false, "TYPE_BOOL", "") }

@@ -33,6 +33,8 @@ pub(super) struct Receiver<'a> {
     /// Whether the peer had the subscription before this node, and may therefore pass on other nodes' messages.
     is_predecessor: bool,
     is_proxy: bool,
+    /// Whether the peer may belong to this node's scope, although that is not known yet. Its connection precedes its tag.
+    may_join_scope: bool,
     /// Set if the publisher may abridge entries.
     live_copies: Option<Arc<StreamCopies>>,
     /// The subscription's current and recent patterns, as text and as an index.
@@ -118,6 +120,8 @@ impl<'a> Receiver<'a> {
             open,
             is_predecessor,
             is_proxy,
+            may_join_scope: shared.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
+                && !shared.liveness.is_present(&from),
             live_copies: None,
             patterns: Mutex::default(),
             rights: Mutex::default(),
@@ -267,8 +271,8 @@ impl<'a> Receiver<'a> {
         }
         let bytes = entries.iter().map(|entry| entry.message.len()).max().unwrap_or(0);
         let checked: Vec<_> = entries.into_iter().map(|entry| (self.check(&entry), entry)).collect();
-        if checked.iter().any(|(checked, _)| matches!(checked, Checked::Rejected)) && !self.may_publish_any()
-        {
+        let has_rejected = checked.iter().any(|(checked, _)| matches!(checked, Checked::Rejected));
+        if has_rejected && (self.may_join_scope || !self.may_publish_any()) {
             return Err(SessionError::Refused);
         }
         let mut missed = 0;

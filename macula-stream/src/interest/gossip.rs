@@ -16,6 +16,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -203,7 +204,12 @@ impl<T: Transport> Gossip<T> {
     }
 
     async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
-        let opening = opening(&self.shared.table.lock(), self.shared.message_clock.reference())?;
+        let header = wire::DurableDigest {
+            unix_ms: self.shared.message_clock.reference(),
+            is_restored: self.shared.collection_secs.load(Relaxed) > 0,
+            ..Default::default()
+        };
+        let opening = opening(&self.shared.table.lock(), header)?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else { return Ok(()) };
         let buckets = covered_buckets(&theirs);
@@ -238,7 +244,10 @@ impl<T: Transport> Gossip<T> {
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
-            self.shared.message_clock.compare(from, theirs.unix_ms, DIGEST_DELAY_MAX);
+            self.shared.message_clock.observe(from, theirs.unix_ms, DIGEST_DELAY_MAX);
+            if theirs.is_restored {
+                self.shared.store.ledger().restored_peers.insert(from);
+            }
             if theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
                 let ours = digest(&self.shared.table.lock(), buckets)?;
@@ -418,12 +427,12 @@ fn announce(encoded: Vec<u8>) -> Result<Frame, SessionError> {
     Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), encoded.into())?)
 }
 
-fn opening(table: &Table, unix_ms: u64) -> Result<Frame, SessionError> {
+fn opening(table: &Table, header: wire::DurableDigest) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
     if table.iter().count() > UNBUCKETED_MAX {
         payload.extend(table.bucket_sums().into_iter().flat_map(u64::to_be_bytes));
     }
-    digest_frame(table, unix_ms, payload)
+    digest_frame(table, header, payload)
 }
 
 fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
@@ -445,13 +454,13 @@ fn digest(table: &Table, buckets: Buckets) -> Result<Frame, SessionError> {
     if buckets != Buckets::ALL {
         payload.put_u64(buckets.0);
     }
-    digest_frame(table, 0, payload)
+    digest_frame(table, wire::DurableDigest::default(), payload)
 }
 
-fn digest_frame(table: &Table, unix_ms: u64, payload: Vec<u8>) -> Result<Frame, SessionError> {
+fn digest_frame(table: &Table, header: wire::DurableDigest, payload: Vec<u8>) -> Result<Frame, SessionError> {
     Ok(Frame::new(
         FrameKind::DURABLE_DIGEST,
-        &wire::DurableDigest { sum: table.sum(), unix_ms },
+        &wire::DurableDigest { sum: table.sum(), ..header },
         payload.into(),
     )?)
 }

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::UnixMillis;
+use macula_proto::{NodeId, UnixMillis};
 
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
@@ -62,6 +62,8 @@ pub(crate) struct Ledger {
     pub(super) changed: BTreeSet<ReaderId>,
     /// Readers whose node took longer than [`PROMPT`](super::PROMPT) for its last acknowledgement.
     pub(crate) slow: BTreeSet<ReaderId>,
+    /// Peers that were restored from a backup, until their gaps have been [reported](Self::report_gaps).
+    pub(crate) restored_peers: BTreeSet<NodeId>,
     pub(super) wants_sync: bool,
     /// Number of ticks after which the log is synced, unless that happens earlier for another reason.
     pub(super) ticks_until_sync: Option<u8>,
@@ -108,6 +110,7 @@ impl Ledger {
             run,
             changed: BTreeSet::new(),
             slow: BTreeSet::new(),
+            restored_peers: BTreeSet::new(),
             wants_sync: false,
             ticks_until_sync: None,
             wants_compaction: false,
@@ -303,11 +306,15 @@ impl Ledger {
         gap
     }
 
-    /// Queues an empty entry for each drained reader whose most recent messages were dropped, so that the
-    /// subscriber is notified of the gap. Returns the affected readers.
+    /// Queues an empty entry for each drained reader whose most recent messages were dropped, here or by a restore of its
+    /// node, so that the subscriber is notified of the gap. Returns the affected readers.
     pub(crate) fn report_gaps(&mut self, now: UnixMillis) -> Vec<ReaderId> {
+        let restored =
+            if self.failure.is_none() { mem::take(&mut self.restored_peers) } else { BTreeSet::new() };
         let has_gap = |reader: &Reader| {
-            let is_unreported = reader.progress.cursor.ordinal < reader.progress.ordinal;
+            let is_restored = reader.destination.remote_owner().is_some_and(|it| restored.contains(&it));
+            let reported = if is_restored { 0 } else { reader.progress.cursor.ordinal };
+            let is_unreported = reported < reader.progress.ordinal;
             is_unreported && reader.is_drained() && !reader.is_expired() && self.refusal(reader).is_none()
         };
         let readers: Vec<ReaderId> =

@@ -72,6 +72,7 @@ impl Replication {
         let _ = timeout(ARRIVAL_TIMEOUT, node.operator().proxy().site_found()).await;
         let closed = node.closed();
         let mut events = node.member_events();
+        let mut met = node.operator().scope().map(|scope| scope.watch_met());
         let begun = Instant::now();
         let mut roster = Roster::default();
         while !closed.is_cancelled() {
@@ -89,6 +90,7 @@ impl Replication {
                 () = closed.cancelled() => {}
                 () = sleep(if has_found { DISCOVERY_INTERVAL } else { DISCOVERY_RETRY_INTERVAL }) => {}
                 _ = events.recv() => {}
+                Some(()) = async { met.as_mut()?.changed().await.ok() } => {}
                 () = self.0.has_newcomer.notified() => sleep(DISCOVERY_DELAY).await,
             }
         }
@@ -128,7 +130,8 @@ impl Replication {
         self.0.contacts.lock().update(&survey);
         self.0.needs_legacy_ranges.store(survey.has_legacy_gateway, Relaxed);
         let mut members = Members { instances: instances.clone(), advertised };
-        members.instances.retain(|id, _| *id != me && !self.is_foreign(id));
+        let has_met = |id: &NodeId| node.operator().scope().is_none_or(|scope| scope.has_met(id));
+        members.instances.retain(|id, _| *id != me && !self.is_foreign(id) && has_met(id));
         let is_lookup_due = roster.update(&members);
         let callers = std::mem::take(&mut *self.0.unknown_callers.lock());
         let is_unlisted = |id| members.instances.contains_key(id) && !roster.listed().contains_key(id);

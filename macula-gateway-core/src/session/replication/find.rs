@@ -176,16 +176,6 @@ impl Replication {
         queued
     }
 
-    /// Returns whether all `gateways` seem to be dead ones that this gateway replaces in its scope.
-    fn are_predecessors(&self, gateways: &BTreeSet<NodeId>) -> bool {
-        let operator = self.0.node.operator();
-        if operator.scope().is_none() || operator.peers().iter().any(|peer| gateways.contains(&peer.id)) {
-            return false;
-        }
-        let peers = self.all_peers();
-        gateways.iter().all(|id| peers.get(id).is_some_and(|peer| peer.may_be_predecessor()))
-    }
-
     /// Takes a session over from the other gateways, because its client has connected here. Returns their
     /// ids and snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
     ///
@@ -229,11 +219,7 @@ impl Replication {
                 !is_known && found.is_empty() && silent.len() == 1 && silent.iter().all(has_replicas);
             // A replica does not suffice, because it may not know the latest deliveries of an owner that is only slow.
             let is_enough = is_nowhere || found.iter().any(|(_, found)| found.is_settled());
-            let time_limit = match is_enough {
-                _ if !is_known && self.are_predecessors(&silent) => peer::NEIGHBOUR_TIMEOUT,
-                true => PEER_TIMEOUT,
-                false => FIND_TIMEOUT,
-            };
+            let time_limit = if is_enough { PEER_TIMEOUT } else { FIND_TIMEOUT };
             tokio::select! {
                 Some(Ok((id, answer))) = asked.join_next() => {
                     silent.remove(&id);

@@ -20,9 +20,6 @@ use super::note::{Note, Request};
 /// Timeout for a gateway whose answer is optional.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout for the first answer of a gateway in the same scope.
-pub(super) const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(150);
-
 /// Maximum size of the notes in one request.
 const BATCH_BYTES: usize = 512 * 1024;
 
@@ -36,7 +33,6 @@ const WAITING_MAX: usize = 100_000;
 pub(super) struct Peer {
     /// See [`macula::Member::instance`].
     instance: u64,
-    is_in_scope: bool,
     shared: Arc<Shared>,
     _task: AbortOnDropHandle<()>,
 }
@@ -98,11 +94,6 @@ impl Peer {
         !*self.shared.has_failed.borrow()
     }
 
-    /// Returns whether the gateway may be a dead one that this one replaces, and that still counts as alive.
-    pub(super) fn may_be_predecessor(&self) -> bool {
-        self.is_in_scope && *self.shared.acked.borrow() == 0
-    }
-
     /// Releases all waiters, because the gateway is gone.
     pub(super) fn give_up(&self) {
         self.shared.acked.send_replace(u64::MAX);
@@ -116,7 +107,6 @@ impl Peer {
             (waiting.count, waiting.waited)
         };
         let mut acked = self.shared.acked.subscribe();
-        let limit = if self.may_be_predecessor() { NEIGHBOUR_TIMEOUT } else { limit };
         let mut has_failed = self.shared.has_failed.subscribe();
         let answered = async {
             tokio::select! {

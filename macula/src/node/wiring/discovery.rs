@@ -363,7 +363,7 @@ impl Mesh for Layers {
         // Otherwise a message that is published right after joining could miss durable subscriptions.
         self.core.durable.caught_up(DURABLE_SYNC_TIMEOUT).await;
         if let Some(scope) = &self.core.scope {
-            scope.caught_up(&self.core.membership).await;
+            scope.caught_up(&self.core).await;
         }
         drop(joining);
         self.core.durable.set_joined();

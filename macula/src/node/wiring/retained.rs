@@ -14,6 +14,7 @@ use macula_pubsub::{
     FoundValue, LastValues, Scope, StoreFuture, StoredValue, StoredValueReader, StoredValueSigner,
     StoredValues, ValueVersion,
 };
+use macula_trust::{NodeStatus, StatusSource};
 
 use super::scope::ScopeTag;
 use super::state::REPLICA_TAG;
@@ -64,6 +65,11 @@ impl Proofs for Signatures {
         self.scope.as_ref().is_some_and(|scope| scope.local_name(name.as_str()).is_some())
             || membership.members().iter().any(claims)
             || membership.gone_members().iter().any(claims)
+    }
+
+    fn is_revoked(&self, value: &Bytes) -> bool {
+        let status = |id| StatusSource::status(&self.peer_view.trust_store, &id);
+        matches!(self.reader.publisher(value).map(status), Some(NodeStatus::Revoked))
     }
 
     fn prepare(&self, values: &[&Bytes]) {

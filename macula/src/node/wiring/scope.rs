@@ -22,18 +22,17 @@ use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
 use macula_trust::{NodeStatus, StatusSource};
-use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 pub(crate) use self::gate::NOT_IMPORTED;
-use self::gate::{Newcomers, ScopeGate};
+use self::gate::ScopeGate;
 use self::saved::ScopeFile;
 pub(crate) use self::tag::{SCOPE_TAG, ScopeTag};
 use crate::config::{Config, ConfigError, Origin};
 use crate::data_dir::DataDir;
-use crate::layers::{AnyMembership, reject_stream};
+use crate::layers::reject_stream;
 use crate::node::core::Core;
 use crate::node::wiring::discovery::Discovery;
 
@@ -48,24 +47,17 @@ pub(crate) struct ScopeMember {
     pub(crate) scope: Arc<Scope>,
     pub(crate) directory: MirroredDirectory,
     me: NodeId,
-    /// The members at the start. A new board must not wait for its predecessor, which may still count as alive.
-    saved_members: Vec<NodeId>,
     /// The value of this node's [`SCOPE_TAG`].
     pub(crate) tag: String,
     pub(crate) is_certified: bool,
     trust_store: TrustStore,
-    newcomers: Option<Arc<Newcomers>>,
     pub(crate) file: ScopeFile,
 }
 
 /// Returns `gate` with the boundary of the node's scope, if it has one.
 pub(crate) fn guarded(member: Option<&ScopeMember>, gate: &Arc<dyn Gate>) -> Arc<dyn Gate> {
     match member {
-        Some(member) => Arc::new(ScopeGate {
-            scope: member.scope.clone(),
-            inner: gate.clone(),
-            newcomers: member.newcomers.clone(),
-        }),
+        Some(member) => Arc::new(ScopeGate { scope: member.scope.clone(), inner: gate.clone() }),
         None => gate.clone(),
     }
 }
@@ -108,18 +100,14 @@ impl ScopeMember {
         let me = identity.id();
         let file = ScopeFile::open(data, &scope);
         let scope = scope.with_former_prefix(file.former_prefix());
-        file.members().into_iter().chain([me]).for_each(|id| scope.set_member(id, true));
+        file.members().into_iter().chain([me]).for_each(|id| scope.meet(id));
         Ok(Some(Arc::new(Self {
             tag: tag::value(&scope, data.is_some()),
             scope: Arc::new(scope),
             directory: MirroredDirectory::new(Contact { id: me, addrs: Vec::new() }),
             me,
-            saved_members: file.members().into_iter().collect(),
             is_certified: certified.is_some(),
             trust_store: trust_store.clone(),
-            newcomers: certified.map(|_| {
-                Arc::new(Newcomers { trust_store: trust_store.clone(), reviewed: Mutex::default() })
-            }),
             file,
         })))
     }
@@ -136,20 +124,22 @@ impl ScopeMember {
         })
     }
 
-    /// Waits briefly for the records of the live members.
-    pub(crate) async fn caught_up(&self, membership: &AnyMembership) {
-        let peers: Vec<NodeId> = self.claimants(&membership.members()).map(|(it, _)| it.id()).collect();
+    /// Updates the members after a join, and waits briefly for the records of the live ones.
+    pub(crate) async fn caught_up(&self, core: &Core) {
+        let peers: Vec<NodeId> = self.claimants(&core.membership.members()).map(|(it, _)| it.id()).collect();
         let all = async {
             for peer in peers.iter().filter(|peer| **peer != self.me) {
                 self.directory.caught_up(peer).await;
+                self.scope.meet(*peer);
             }
         };
         let _ = timeout(CATCH_UP_TIMEOUT, all).await;
+        self.review(core);
     }
 
-    /// Waits for the records of the members from earlier runs, including absent ones.
+    /// Waits for the records of the members that this node has met, including absent ones.
     pub(crate) async fn members_found(&self) {
-        for peer in self.saved_members.iter().filter(|peer| **peer != self.me) {
+        for peer in self.scope.members().iter().filter(|peer| **peer != self.me && self.scope.has_met(peer)) {
             self.directory.caught_up(peer).await;
         }
     }
@@ -177,7 +167,7 @@ impl ScopeMember {
         if claimed != identity(&self.tag) || self.has_fitting_certificate(&from) != Some(true) {
             return reject_stream(tx, rx);
         }
-        self.scope.set_member(from, true);
+        self.scope.meet(from);
         self.directory.serve(from, tx, rx).await;
     }
 
@@ -196,6 +186,7 @@ impl ScopeMember {
     async fn follow_members(&self, core: &Core) {
         let mut events = core.membership.subscribe();
         let mut certificates = self.trust_store.subscribe();
+        let mut met = self.scope.watch_met();
         let mut followed = BTreeMap::new();
         loop {
             let live = self.review(core);
@@ -209,6 +200,7 @@ impl ScopeMember {
                     return std::future::pending().await;
                 },
                 _ = certificates.changed() => {}
+                _ = met.changed() => {}
             }
         }
     }
@@ -217,8 +209,14 @@ impl ScopeMember {
         let directory = self.directory.clone();
         let transport = core.transport.clone();
         let greeting = self.tag.clone().into();
+        let scope = self.scope.clone();
+        let id = peer.id;
         AbortOnDropHandle::new(tokio::spawn(boxed(async move {
-            directory.follow(&transport, peer, greeting).await;
+            let meeting = async {
+                directory.caught_up(&id).await;
+                scope.meet(id);
+            };
+            tokio::join!(directory.follow(&transport, peer, greeting), meeting);
         })))
     }
 
@@ -231,22 +229,28 @@ impl ScopeMember {
             let id = member.id();
             if self.has_fitting_certificate(&id).unwrap_or_else(|| self.scope.has_member(&id)) {
                 self.scope.set_member(id, true);
-                durable.extend(tag.is_durable.then_some(id));
+                if tag.is_durable {
+                    self.file.add_known_member(&id);
+                }
+                durable.extend((tag.is_durable && self.scope.has_met(&id)).then_some(id));
                 live.insert(id, Contact::clone(&member.contact));
             }
         }
+        let is_present =
+            |id: &NodeId| all.iter().any(|member| member.id() == *id && member.state.is_present());
+        // The subscriptions reveal a member that has been absent ever since this node joined.
+        let mut absent = core.durable.scope_claimants();
+        absent.retain(|id| !is_present(id) && self.has_fitting_certificate(id) == Some(true));
+        absent.iter().for_each(|id| self.scope.set_member(*id, true));
         for id in self.scope.members().into_iter().filter(|id| *id != self.me && !live.contains_key(id)) {
-            let is_elsewhere = all.iter().any(|member| member.id() == id && member.state.is_present());
-            let is_gone_for_good = !durable.contains(&id) && core.peer_view.is_gone(&id);
-            if is_elsewhere || is_gone_for_good || self.has_fitting_certificate(&id) == Some(false) {
+            let is_gone_for_good =
+                !durable.contains(&id) && !absent.contains(&id) && core.peer_view.is_gone(&id);
+            if is_present(&id) || is_gone_for_good || self.has_fitting_certificate(&id) == Some(false) {
                 self.scope.set_member(id, false);
                 durable.remove(&id);
             }
         }
         self.file.set_members(&durable);
-        if let Some(newcomers) = &self.newcomers {
-            *newcomers.reviewed.lock() = all;
-        }
         live
     }
 

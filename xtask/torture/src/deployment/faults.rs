@@ -155,6 +155,7 @@ impl Injection {
         let retirement = async {
             sleep(retirement_delay).await;
             operator::retire(&self.world, old).await;
+            self.world.history.borrow_mut().retirements.insert(down, now());
         };
         let replacement = async {
             sleep(self.fault.length / 2).await;

@@ -175,6 +175,8 @@ pub(super) struct History {
     pub(super) clients: Vec<ClientRecord>,
     pub(super) messages: Vec<Message>,
     pub(super) disturbances: Vec<Disturbance>,
+    /// The time at which each destroyed node was retired, by the index of its disturbance.
+    pub(super) retirements: BTreeMap<usize, Duration>,
     /// The faults that took effect.
     pub(super) faults: Vec<DeploymentFault>,
     /// The losses that the nodes list at the end.

@@ -30,10 +30,9 @@ impl Peer {
         let filled = Notify::new();
         let acked = watch::Sender::new(0);
         let shared = Arc::new(Shared { waiting, filled, acked, has_failed: watch::Sender::new(false) });
-        let is_in_scope = node.operator().scope().is_some();
         let serving = node.closed().run_until_cancelled_owned(serve(shared.clone(), node, id, sessions));
         let task = AbortOnDropHandle::new(tokio::spawn(boxed(async { _ = serving.await })));
-        Arc::new(Self { instance, is_in_scope, shared, _task: task })
+        Arc::new(Self { instance, shared, _task: task })
     }
 }
 

@@ -3,13 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_membership::Member;
 use macula_proto::{Access, Action, Forbidden, Gate, Key, Name, NodeId, Object, Realm};
 use macula_pubsub::Scope;
-use macula_trust::gossip::TrustStore;
-use macula_trust::policy::certified_scope;
-use macula_trust::{NodeStatus, StatusSource};
-use parking_lot::Mutex;
 
 /// The reason in the refusal of a message.
 pub(crate) const NOT_IMPORTED: &str = "`scope.import` does not list it";
@@ -17,23 +12,6 @@ pub(crate) const NOT_IMPORTED: &str = "`scope.import` does not list it";
 pub(super) struct ScopeGate {
     pub(super) scope: Arc<Scope>,
     pub(super) inner: Arc<dyn Gate>,
-    /// Set if certificates decide who is in the scope.
-    pub(super) newcomers: Option<Arc<Newcomers>>,
-}
-
-/// Recognizes a new member by its certificate, because its stored messages can arrive before its tag.
-pub(super) struct Newcomers {
-    pub(super) trust_store: TrustStore,
-    /// The nodes whose tags have been considered.
-    pub(super) reviewed: Mutex<Arc<[Member]>>,
-}
-
-impl Newcomers {
-    fn contains(&self, scope: &Scope, peer: &NodeId) -> bool {
-        let NodeStatus::Member(claims) = StatusSource::status(&self.trust_store, peer) else { return false };
-        certified_scope(&claims.roles) == Some(scope.name())
-            && !self.reviewed.lock().iter().any(|it| it.id() == *peer)
-    }
 }
 
 impl ScopeGate {
@@ -59,10 +37,7 @@ impl ScopeGate {
             }
             _ => {}
         }
-        let is_newcomer = || self.newcomers.as_ref().is_some_and(|it| it.contains(scope, &access.peer));
-        match obstacle
-            .filter(|why| !(scope.has_member(&access.peer) || (*why == NOT_IMPORTED && is_newcomer())))
-        {
+        match obstacle.filter(|_| !scope.has_member(&access.peer)) {
             Some(why) => {
                 Err(Forbidden { action: format!("{} ({why})", access.action), ..access.forbidden() })
             }

@@ -24,7 +24,7 @@ pub(crate) struct ScopeFile {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Content {
-    /// The ids of the other members that have a data directory.
+    /// The ids of the other members that this node has met, and that have a data directory.
     members: BTreeSet<String>,
     /// The ids of present and former members, whose retained values remain those of the scope.
     known_members: BTreeSet<String>,

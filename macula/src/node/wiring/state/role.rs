@@ -286,7 +286,7 @@ impl StatePeers for ReplicaRole {
     fn keepers(&self, realm: &Realm) -> Vec<(ReplicaNode, u64)> {
         let members = self.peers.membership.members();
         if let Some(scope) = self.scope.as_ref().filter(|_| self.is_private(realm)) {
-            let claimants = scope.claimants(&members);
+            let claimants = scope.claimants(&members).filter(|(it, _)| scope.scope.has_met(&it.id()));
             return claimants
                 .map(|(it, tag)| (ReplicaNode { node: it.id(), is_durable: tag.is_durable }, it.instance))
                 .collect();

@@ -205,11 +205,26 @@ fn repetition_excuse(
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some("a value that a new disk has fetched (MQTT.md, Retained values after an outage)");
     }
+    if Topic::RETAINED.contains(&message.topic) && has_lookup_missed(client, delivery, previous) {
+        return Some(
+            "a value that a later subscription did not find (MQTT.md, Retained values after an outage)",
+        );
+    }
     if is_repeated {
         return Some("a gateway that lost its acknowledgements (GATEWAY.md, Disk writes)");
     }
     (message.is_will && is_will_stored(history, message))
         .then_some("a stored will (MQTT.md, Wills and takeover)")
+}
+
+/// Returns whether a client has subscribed since about `previous`, and has not got the message as a retained value.
+fn has_lookup_missed(client: &ClientRecord, delivery: &Delivery, previous: Duration) -> bool {
+    let connection = client.connections.iter().rfind(|it| it.period.start <= delivery.at);
+    connection.filter(|it| client.role.uses_mqtt() && it.ready >= Some(previous)).is_some_and(|connection| {
+        let mut replays =
+            client.deliveries.iter().filter(|it| it.is_replay && connection.period.contains(&it.at));
+        replays.all(|it| it.message != delivery.message)
+    })
 }
 
 /// Returns whether a will may have been on the disk from which its gateway started.
@@ -251,6 +266,8 @@ fn check_order(
     let message = &history.messages[delivery.message];
     if history.messages[*newest].is_will && message.sent.len() > 1 {
         // The client has resent it on its next connection.
+    } else if message.topic.expires() && message.sent.last() > history.messages[*newest].sent.first() {
+        findings.excuse("a resent message whose first copy had expired (MQTT.md, Expiry)");
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (DELIVERY.md, Parked backlogs)");
     } else if was_on_lost_disk(history, client, message, delivery.at) {

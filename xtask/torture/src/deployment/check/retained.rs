@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Findings, Violation};
 use crate::deployment::history::{
-    CLOUD, Condition, Ending, History, Message, MessageIndex, SERVER, SiteIndex, Topic,
+    CLOUD, Condition, Ending, History, HostIndex, Message, MessageIndex, SERVER, SiteIndex, Topic,
 };
 
 /// Time in which a replica syncs a value that it has received.
@@ -73,11 +73,23 @@ fn is_safe(history: &History, message: &Message) -> bool {
         loss.map(|it| it.period.start)
     };
     let Some(lost) = lost_at(origin, acknowledged) else { return true };
-    let has_copy = |host: &usize| {
-        history.places[*host].site == message.site || (*host == SERVER && message.topic.is_exported())
-    };
+    let is_on_server = message.topic.is_exported() && !was_retired_first(history, origin, acknowledged);
+    let has_copy =
+        |host: &usize| history.places[*host].site == message.site || (*host == SERVER && is_on_server);
     (0..history.places.len()).filter(has_copy).any(|host| {
         let synced = history.transferred(origin, host, acknowledged).saturating_add(SYNC_TIME);
         synced < lost && lost_at(host, synced).is_none()
+    })
+}
+
+/// Returns whether a board that was destroyed after `since` was retired before a replacement had its values (SCOPES.md,
+/// Retained values).
+fn was_retired_first(history: &History, host: HostIndex, since: Duration) -> bool {
+    history.disturbances.iter().enumerate().any(|(index, it)| {
+        let fetched = history.transferred(SERVER, host, it.period.end);
+        it.host == host
+            && it.condition == Condition::Destroyed
+            && it.period.start >= since
+            && history.retirements.get(&index).is_none_or(|retired| *retired < fetched)
     })
 }
