@@ -89,13 +89,19 @@ fn with_current_targets(directive: &str) -> Vec<String> {
             None => ["consensus", "state", "storage"].map(|name| format!("macula_{name}{rest}")).into(),
         };
     }
-    // A target is a prefix, so `macula_gateway` includes `macula_gateway_core`.
-    let moved = trimmed.strip_prefix("macula_gateway").and_then(|rest| match rest.strip_prefix("::") {
-        Some(module) if module.starts_with("links") => Some(format!("macula_{module}")),
-        Some(module) => Some(format!("macula_gateway_core::{module}")),
-        None => (!rest.starts_with('_')).then(|| format!("macula_links{rest}")),
-    });
-    moved.into_iter().chain([directive.to_owned()]).collect()
+    let mut directives = vec![directive.to_owned()];
+    let in_parts =
+        |rest: &str| ["clients", "core", "sessions"].map(|part| format!("macula_gateway_{part}{rest}"));
+    let Some(rest) = trimmed.strip_prefix("macula_gateway") else { return directives };
+    if let Some(rest) = rest.strip_prefix("::links") {
+        directives.push(format!("macula_links{rest}"));
+    } else if rest.starts_with("::") || rest.starts_with("_core") {
+        directives.extend(in_parts(rest.trim_start_matches("_core")));
+    } else if !rest.starts_with('_') {
+        // A target is a prefix, so `macula_gateway` includes its other parts.
+        directives.push(format!("macula_links{rest}"));
+    }
+    directives
 }
 
 /// Returns whether to use colours (<https://no-color.org>).
@@ -126,9 +132,9 @@ mod tests {
             ["macula_consensus=debug", "macula_state=debug", "macula_storage=debug"]
         );
         assert_eq!(directives("macula_gateway=debug"), ["macula_gateway=debug", "macula_links=debug"]);
-        assert!(
-            directives("macula_gateway::store=debug").contains(&"macula_gateway_core::store=debug".into())
-        );
+        for old in ["macula_gateway::store=debug", "macula_gateway_core::store=debug"] {
+            assert!(directives(old).contains(&"macula_gateway_sessions::store=debug".into()));
+        }
     }
 
     #[test]

@@ -13,13 +13,13 @@ use macula::gateway::{
 use macula::membership::MemberState;
 use macula::rpc::CallError;
 use macula::{CallRequest, Error, HandlerError, Node, NodeId};
+use macula_gateway_clients::client_requests::{Encoded, FORBIDDEN, NO_GATEWAY};
+use macula_gateway_clients::clock;
+use macula_gateway_sessions::delivery::SessionName;
+use macula_gateway_sessions::session::SessionInfo;
 use tokio::time::timeout;
 
-use crate::client_requests::{Encoded, FORBIDDEN, NO_GATEWAY};
-use crate::clock;
-use crate::delivery::SessionName;
 use crate::hub::Hub;
-use crate::session::SessionInfo;
 
 /// Timeout for looking up the gateways.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -176,8 +176,9 @@ fn add_session(client: &mut ClientDetails, session: &SessionInfo) {
 
 #[cfg(test)]
 mod tests {
+    use macula_gateway_clients::client_requests::UNAVAILABLE;
+
     use super::*;
-    use crate::client_requests::UNAVAILABLE;
 
     #[test]
     fn a_released_gateway_is_told_apart_from_one_that_refuses() {

@@ -9,24 +9,23 @@ use std::time::Duration;
 
 use macula::config::Anonymous;
 use macula::{Name, Node};
+use macula_gateway_clients::client::throttle::Rate;
+use macula_gateway_clients::client::{Authentication, Client, Clients, NewClient};
+use macula_gateway_clients::client_log::{Claimed, ClientLog};
+use macula_gateway_clients::connection::Peer;
+use macula_gateway_clients::error::{CertificateRejection, Revocation, SignInError};
+use macula_gateway_clients::metrics::{Metrics, Protocol};
+use macula_gateway_clients::namespace::Namespace;
+use macula_gateway_clients::offers::Offers;
+use macula_gateway_clients::quota::Quotas;
+use macula_gateway_clients::users::{ANONYMOUS, Access, ClientChain, Users};
+use macula_gateway_sessions::session::Sessions;
 use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::client::throttle::Rate;
-use crate::client::{Authentication, Client, Clients, NewClient};
-use crate::client_log::{Claimed, ClientLog};
-use crate::connection::Peer;
-use crate::error::{CertificateRejection, Revocation, SignInError};
-use crate::metrics::{Metrics, Protocol};
-use crate::namespace::Namespace;
-use crate::offers::Offers;
-use crate::quota::Quotas;
-use crate::session::Sessions;
-use crate::users::{ANONYMOUS, Access, ClientChain, Users};
 
 /// How long a sign-in waits for stored sessions to be restored. Many clients time out after 15 s.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(10);

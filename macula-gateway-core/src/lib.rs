@@ -1,4 +1,4 @@
-//! The users, clients, sessions and routing of a gateway, for all protocols. [`hub::Hub`] holds them.
+//! Joins a gateway's clients and their sessions in a [`hub::Hub`], which serves all protocols.
 //!
 //! This crate is internal to `macula-gateway` and `macula-links`, and its API may change in any release.
 //!
@@ -13,42 +13,17 @@
     reason = "an internal API"
 )]
 
-pub mod bugs;
-pub mod client;
 pub mod client_admin;
-pub mod client_log;
-mod client_requests;
-pub mod clock;
-pub mod connection;
-pub mod delivery;
-#[cfg(feature = "testing")]
-pub mod drops;
-pub mod error;
-pub mod exchanges;
-mod failures;
-#[cfg(feature = "testing")]
-pub mod fuzzing;
-pub mod hash;
 pub mod hub;
-pub mod lazy_box;
-mod legacy;
-pub mod message;
-pub mod metrics;
-pub mod namespace;
-pub mod offers;
-mod pace;
-pub mod properties;
-pub mod protocol;
-pub mod publish;
-pub mod quota;
-mod router;
-pub mod session;
-pub mod state_usage;
 pub mod statistics;
-mod store;
-mod sys;
-pub mod users;
 pub mod websocket;
 
-pub use error::GatewayError;
-pub use users::{UsersError, UsersFile};
+#[cfg(feature = "testing")]
+pub use macula_gateway_clients::fuzzing::Decoders as UserDecoders;
+pub use macula_gateway_clients::{
+    GatewayError, UsersError, UsersFile, client, client_log, clock, connection, error, hash, message,
+    metrics, namespace, offers, properties, publish, quota, state_usage, users,
+};
+pub use macula_gateway_sessions::{bugs, delivery, exchanges, lazy_box, protocol, session};
+#[cfg(feature = "testing")]
+pub use macula_gateway_sessions::{drops, fuzzing::Decoders as SessionDecoders};

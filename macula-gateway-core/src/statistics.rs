@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::Name;
+use macula_gateway_clients::metrics::Protocol;
 use macula_mqtt::topics;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::hub::{Hub, Service};
-use crate::metrics::Protocol;
 
 /// Interval between updates. Matches mosquitto's default.
 pub const INTERVAL: Duration = Duration::from_secs(10);
@@ -133,7 +133,7 @@ impl Statistics {
             ("publish/bytes/received", traffic.received_bytes.get()),
             ("publish/bytes/sent", traffic.sent_bytes.get()),
         ]);
-        let memory = crate::sys::resident_memory();
+        let memory = macula_gateway_clients::sys::resident_memory();
         counts.extend(memory.current_bytes.map(|bytes| ("heap/current", bytes)));
         counts.extend(memory.peak_bytes.map(|bytes| ("heap/maximum", bytes)));
         counts

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use macula::authorization::Right;
 use macula::pubsub::durable::{Backlog, DurableError, SUBSCRIPTIONS_MAX};
 use macula::{Error, Name};
+use macula_gateway_clients::client::Client;
+use macula_gateway_clients::error::Forbidden;
+use macula_gateway_clients::users::{ANONYMOUS, Access};
 use macula_http::{ErrorCode, Failure, messaging};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 
-use crate::client::Client;
-use crate::error::Forbidden;
 use crate::hub::Hub;
-use crate::users::{ANONYMOUS, Access};
 
 /// Permission to attach to a subscription. Hold it until the subscription exists.
 pub struct Admitted<'a> {

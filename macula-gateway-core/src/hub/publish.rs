@@ -4,13 +4,13 @@ use futures_util::future::OptionFuture;
 use macula::authorization::Right;
 use macula::pubsub::{PublishError, RetainError};
 use macula::{Error, Node};
+use macula_gateway_clients::client::Client;
+use macula_gateway_clients::publish::{Outgoing, PublishFailure, Reached, publish};
+use macula_gateway_clients::state_usage::{StateReservation, StateUsage};
 use macula_mqtt::QoS;
 use tokio::task::unconstrained;
 
 use super::Hub;
-use crate::client::Client;
-use crate::publish::{Outgoing, PublishFailure, Reached, publish};
-use crate::state_usage::{StateReservation, StateUsage};
 
 impl Hub {
     /// Returns the users' charges for shared objects and retained values.

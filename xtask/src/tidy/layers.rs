@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 37] = [
     // These two are used by openraft alone.
     ("base2histogram", 0, Some(&[])),
     ("display-more", 0, Some(&[])),
@@ -41,18 +41,42 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
     ("macula-http", 9, Some(&["macula-proto", "macula"])),
     ("macula-console", 10, Some(&["macula-proto", "macula", "macula-http"])),
     (
-        "macula-gateway-core",
+        "macula-gateway-clients",
         10,
-        Some(&["macula-proto", "macula-storage", "macula-mqtt", "macula", "macula-http"]),
+        Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-storage"]),
+    ),
+    (
+        "macula-gateway-sessions",
+        11,
+        Some(&[
+            "macula-proto",
+            "macula-mqtt",
+            "macula",
+            "macula-http",
+            "macula-storage",
+            "macula-gateway-clients",
+        ]),
+    ),
+    (
+        "macula-gateway-core",
+        12,
+        Some(&[
+            "macula-proto",
+            "macula-mqtt",
+            "macula",
+            "macula-http",
+            "macula-gateway-clients",
+            "macula-gateway-sessions",
+        ]),
     ),
     (
         "macula-links",
-        11,
+        13,
         Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-gateway-core"]),
     ),
     (
         "macula-gateway",
-        12,
+        14,
         Some(&[
             "macula-proto",
             "macula-mqtt",
@@ -65,16 +89,16 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
     ("macula-plugin", 10, Some(&["macula-proto", "macula"])),
     (
         "macula-ctl",
-        13,
+        15,
         Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
     ),
-    ("macula-simulated-os", 12, Some(&[])),
-    ("macula-sim", 13, None),
-    ("macula-bench", 13, None),
-    ("macula-torture", 13, None),
-    ("macula-fuzz", 13, None),
-    ("macula-features-all", 14, None),
-    ("xtask", 14, Some(&["macula-testkit"])),
+    ("macula-simulated-os", 14, Some(&[])),
+    ("macula-sim", 15, None),
+    ("macula-bench", 15, None),
+    ("macula-torture", 15, None),
+    ("macula-fuzz", 15, None),
+    ("macula-features-all", 16, None),
+    ("xtask", 16, Some(&["macula-testkit"])),
 ];
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
@@ -114,14 +138,11 @@ const FACADE: [&str; 32] = [
     "deprecated",
 ];
 
-/// The modules of `macula-gateway-core/src`, in the form of [`FACADE`].
-const GATEWAY_CORE: [&str; 35] = [
+/// The modules of `macula-gateway-clients/src`, in the form of [`FACADE`].
+const CLIENTS: [&str; 20] = [
     "sys",
     "clock",
-    "bugs",
-    "drops",
     "pace",
-    "lazy_box",
     "hash",
     "namespace",
     "fuzzing",
@@ -134,32 +155,37 @@ const GATEWAY_CORE: [&str; 35] = [
     "client_log",
     "client_requests",
     "connection",
-    "progress",
-    "websocket",
     "offers",
     "message",
+    "publish",
+    "properties",
+    "failures",
+];
+
+/// The modules of `macula-gateway-sessions/src`.
+const SESSIONS: [&str; 12] = [
+    "fuzzing",
+    "bugs",
+    "drops",
+    "lazy_box",
     "protocol",
     "legacy",
     "exchanges",
     "delivery",
-    "publish",
-    "properties",
     "store",
     "router",
     "session",
     "failures",
-    "hub",
-    "statistics",
-    "client_admin",
 ];
 
 /// The modules of `macula-gateway/src`.
 const GATEWAY: [&str; 8] = ["fuzzing", "mqtt", "http", "listen", "control", "check", "gateway", "testing"];
 
 /// The source directories whose modules are ordered.
-const ORDERED: [(&str, &[&str]); 3] = [
+const ORDERED: [(&str, &[&str]); 4] = [
     ("macula/src/", &FACADE),
-    ("macula-gateway-core/src/", &GATEWAY_CORE),
+    ("macula-gateway-clients/src/", &CLIENTS),
+    ("macula-gateway-sessions/src/", &SESSIONS),
     ("macula-gateway/src/", &GATEWAY),
 ];
 
@@ -270,7 +296,10 @@ mod tests {
         assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
         assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
         assert_eq!(count("unlisted.rs", ""), 1);
-        assert_eq!(check_module("macula-gateway-core/src/store.rs", "use crate::session::Session;").len(), 1);
+        assert_eq!(
+            check_module("macula-gateway-sessions/src/store.rs", "use crate::session::Session;").len(),
+            1
+        );
     }
 
     #[test]

@@ -1,0 +1,108 @@
+//! Orders the messages of a backlog that has received some from another gateway's copy.
+
+use std::collections::{BTreeMap, HashMap};
+
+use macula_gateway_clients::hash::hash;
+use macula_gateway_clients::message::Routed;
+
+/// The properties of a message that determine its place.
+#[derive(Clone, Copy)]
+pub(crate) struct OrderKey {
+    key: u64,
+    /// The publisher's run if the message has passed through its outbox, and otherwise the publisher and the topic.
+    source: u64,
+    number: u64,
+}
+
+impl OrderKey {
+    /// The key of a message that cannot be read.
+    pub(crate) const UNKNOWN: Self = Self { key: 0, source: 0, number: 0 };
+
+    pub(crate) fn of(message: &Routed) -> Self {
+        let Routed { topic, origin, .. } = message;
+        let (source, number) = match message.outbox_position() {
+            Some(position) => (position.source, position.number),
+            None => {
+                let epoch = origin.epoch.to_le_bytes();
+                (hash(&[origin.publisher.as_bytes(), &epoch, topic.as_str().as_bytes()]), origin.sequence)
+            }
+        };
+        Self { key: message.key(), source, number }
+    }
+}
+
+/// Returns the indices of `messages` in the order of delivery. `messages` has the received ones first, and `template` the
+/// keys of all messages in the sender's copy.
+///
+/// The result follows the template, which also has the order of a client that has published through several nodes. Each
+/// other message stays in front of its successor. Each publisher's own order overrides both.
+pub(crate) fn merge_order(messages: &[OrderKey], template: &[u64]) -> Vec<usize> {
+    let places: HashMap<u64, usize> = template.iter().enumerate().rev().map(|(at, key)| (*key, at)).collect();
+    let mut next = usize::MAX;
+    let mut ranked = Vec::with_capacity(messages.len());
+    for (at, message) in messages.iter().enumerate().rev() {
+        next = places.get(&message.key).copied().unwrap_or(next);
+        ranked.push((next, at));
+    }
+    drop(places);
+    ranked.sort_unstable();
+    let mut order: Vec<usize> = ranked.into_iter().map(|(_, at)| at).collect();
+
+    let mut slots_by_source: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+    for (slot, at) in order.iter().enumerate() {
+        slots_by_source.entry(messages[*at].source).or_default().push(slot);
+    }
+    for slots in slots_by_source.into_values() {
+        let mut sorted: Vec<usize> = slots.iter().map(|slot| order[*slot]).collect();
+        sorted.sort_by_key(|at| messages[*at].number);
+        slots.into_iter().zip(sorted).for_each(|(slot, at)| order[slot] = at);
+    }
+    order
+}
+
+/// Applies [`merge_order`] to items that each have a message.
+pub(crate) fn merged<T: Clone>(items: &[T], message: impl Fn(&T) -> &Routed, template: &[u64]) -> Vec<T> {
+    let keys: Vec<OrderKey> = items.iter().map(|item| OrderKey::of(message(item))).collect();
+    merge_order(&keys, template).into_iter().map(|at| items[at].clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Merges two copies. The hundreds of a key are its publisher.
+    fn merge(own: &[u64], sender: &[u64]) -> Vec<u64> {
+        let all = sender.iter().filter(|key| !own.contains(key)).chain(own);
+        let keys: Vec<_> = all.map(|&key| OrderKey { key, source: key / 100, number: key }).collect();
+        merge_order(&keys, sender).into_iter().map(|at| keys[at].key).collect()
+    }
+
+    #[test]
+    fn messages_are_reordered_only_within_their_source() {
+        assert_eq!(merge(&[11, 102, 12, 3, 101], &[]), [3, 101, 11, 12, 102]);
+    }
+
+    #[test]
+    fn each_side_fills_the_holes_of_the_other() {
+        let whole = [500, 400, 300, 200, 100];
+        assert_eq!(merge(&[400, 200], &whole), whole);
+        assert_eq!(merge(&whole, &[400, 200]), whole);
+    }
+
+    proptest! {
+        #[test]
+        fn each_publisher_s_order_is_restored(messages in prop::collection::vec((0..3_u64, 0..3_u8), 0..100)) {
+            let without = |holder: u8| -> Vec<u64> {
+                let held = messages.iter().zip(0..).filter(|((_, absent), _)| *absent != holder);
+                held.map(|((publisher, _), number)| 100 * publisher + number).collect()
+            };
+            let mut merged = merge(&without(0), &without(1));
+            let mut all = without(3);
+            merged.sort_by_key(|key| key / 100);
+            all.sort_unstable();
+            prop_assert_eq!(merged, all);
+        }
+    }
+}
