@@ -2,7 +2,7 @@
 
 pub mod throttle;
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -216,7 +216,7 @@ impl Drop for Client {
 
 /// Registry of connected clients.
 pub struct Clients {
-    connected: Mutex<HashMap<u64, Weak<Client>>>,
+    connected: Mutex<BTreeMap<u64, Weak<Client>>>,
     count: AtomicU64,
     /// Notified when the last client disconnects.
     emptied: Notify,
@@ -291,9 +291,20 @@ impl Clients {
         client
     }
 
+    /// Returns the number that the next client gets.
+    pub fn next_number(&self) -> u64 {
+        self.count.load(Relaxed)
+    }
+
     pub fn all(&self) -> Vec<Arc<Client>> {
+        self.since(0)
+    }
+
+    /// Returns the clients with a number of at least `first`.
+    pub fn since(&self, first: u64) -> Vec<Arc<Client>> {
         // Upgrade outside the lock: dropping the last reference to a client takes the same lock.
-        let connected: Vec<Weak<Client>> = self.connected.lock().values().cloned().collect();
+        let connected: Vec<Weak<Client>> =
+            self.connected.lock().range(first..).map(|(_, it)| it.clone()).collect();
         connected.iter().filter_map(Weak::upgrade).collect()
     }
 

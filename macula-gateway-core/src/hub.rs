@@ -69,6 +69,9 @@ pub trait Service: Any + Send + Sync {
 #[derive(Default)]
 struct Enforced {
     access: Option<Access>,
+    config: Option<Arc<macula::Config>>,
+    /// The number of the first client that has connected since.
+    clients: u64,
     policy_generation: u64,
     /// Number of configuration changes in progress that may still be undone.
     deferrals: usize,
@@ -310,7 +313,34 @@ impl Hub {
             .state_bytes
             .configure(config.state.memory_max as u64, config.gateway.user_share_percent as u64);
         // Revoke connections first, so that a client has its close reason before its session is deleted.
-        for client in self.clients.all() {
+        let is_same_access = enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access));
+        let is_same_config =
+            enforced.config.replace(config.clone()).is_some_and(|last| Arc::ptr_eq(&last, &config));
+        // Certificates also become invalid by expiring.
+        let is_unchanged = is_same_access && is_same_config && config.gateway.client_ca_file.is_none();
+        let first_unchecked = std::mem::replace(&mut enforced.clients, self.clients.next_number());
+        self.check_clients(if is_unchanged { first_unchecked } else { 0 }, &config);
+        if !is_same_access {
+            self.sessions.enforce_access(&access);
+            self.delete_revoked_durables(enforced.access.as_ref(), &access);
+            for user in enforced.access.iter().flat_map(Access::users) {
+                if !access.admits(user) {
+                    self.services.iter().for_each(|service| service.end_user(user));
+                }
+            }
+            enforced.access = Some(access);
+        }
+        let generation = self.node.operator().policy_generation();
+        if enforced.policy_generation != generation {
+            self.sessions.recheck();
+            self.policy_changed.notify_waiters();
+            enforced.policy_generation = generation;
+        }
+    }
+
+    /// Disconnects the clients that have lost their access, among those with a number of at least `first`.
+    fn check_clients(&self, first: u64, config: &macula::Config) {
+        for client in self.clients.since(first) {
             // A client stops being local when its address becomes that of a trusted proxy.
             let is_proxy = config.security.trusted_proxies.iter().any(|proxy| proxy.contains(client.from));
             let remote = Authentication::Anonymous { is_local: false };
@@ -333,22 +363,6 @@ impl Hub {
             } else if client.origin.as_ref().is_some_and(|origin| !config.gateway.allows_origin(origin)) {
                 self.revoke(&client, Revocation::OriginRemoved);
             }
-        }
-        if !enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access)) {
-            self.sessions.enforce_access(&access);
-            self.delete_revoked_durables(enforced.access.as_ref(), &access);
-            for user in enforced.access.iter().flat_map(Access::users) {
-                if !access.admits(user) {
-                    self.services.iter().for_each(|service| service.end_user(user));
-                }
-            }
-            enforced.access = Some(access);
-        }
-        let generation = self.node.operator().policy_generation();
-        if enforced.policy_generation != generation {
-            self.sessions.recheck();
-            self.policy_changed.notify_waiters();
-            enforced.policy_generation = generation;
         }
     }
 

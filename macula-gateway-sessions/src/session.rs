@@ -18,6 +18,7 @@
 //!     ├ CleanStarts           clean_starts.rs   sessions that other gateways must not revive
 //!     ├ Inbox                 inbox.rs          the durable subscription; cover.rs merges its patterns
 //!     └ Host                  host.rs           the sessions by name, which the other parts use too
+//!       │                     activity.rs       the sessions that periodic reviews visit
 //!       │                     overflow.rs       messages that the router has lost
 //!       │                     shared.rs         messages that pass to other members of a shared subscription
 //!       │                     details.rs        descriptions for operators
@@ -50,6 +51,7 @@
 // Subtracting durations panics, and the times come from tasks that run concurrently.
 #![warn(clippy::unchecked_time_subtraction)]
 
+mod activity;
 mod adoption;
 mod attached;
 mod clean_starts;

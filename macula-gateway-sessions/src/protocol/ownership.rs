@@ -356,6 +356,14 @@ impl Ownership {
         }
     }
 
+    /// Returns `false` if the gateway `me` is the session's undisputed owner and home. Only a newcomer then matters to a review.
+    pub fn needs_review(&self, me: &NodeId, now: Duration) -> bool {
+        !self.is_owner()
+            || self.resigned.is_some()
+            || self.query(now).is_some()
+            || self.claim.home.is_some_and(|home| home != *me)
+    }
+
     /// Handles the periodic review of the gateways. `duty` returns this gateway's duty towards an owner, and
     /// `has_newcomer` means that a gateway has appeared or returned.
     pub fn review(

@@ -58,6 +58,8 @@ pub(crate) struct KnownValues {
 #[derive(Default)]
 struct TopicState {
     stored: Option<StoredVersion>,
+    /// Whether `stored` has replaced another value, which earlier lookups may have returned.
+    has_replaced: bool,
     /// The last message for the subscribers that rely on live messages.
     live: Option<Delivered>,
     /// The last message for the subscribers that the durable subscription serves.
@@ -135,14 +137,15 @@ impl KnownValues {
         self.last_event
     }
 
-    /// Forgets all topics if there is no room for more. Returns the time before which lookups are no longer recorded.
-    pub(crate) fn reset_if_full(&mut self) -> Instant {
-        if self.topics.len() >= TOPICS_MAX && self.last_reset.elapsed() >= RESET_INTERVAL {
+    /// Forgets all topics if there is no room for more, and returns whether it has. Earlier lookups are then void.
+    pub(crate) fn reset_if_full(&mut self) -> bool {
+        let is_due = self.topics.len() >= TOPICS_MAX && self.last_reset.elapsed() >= RESET_INTERVAL;
+        if is_due {
             tracing::warn!(max = TOPICS_MAX, "too many retained topics to refresh them all after an outage");
             self.topics.clear();
             self.last_reset = self.now();
         }
-        self.last_reset
+        is_due
     }
 
     /// Records that a node has joined or returned, and may deliver a backlog.
@@ -274,8 +277,12 @@ impl KnownValues {
             .is_some_and(|hash| Some(hash) == self.payload_hash(value));
         // A QoS 1 or 2 value arrives with its publisher's backlog, but another publisher's backlog may overwrite it,
         // and so may a lookup or a refresh from a replica that has not been repaired yet.
-        let is_overwritten = path == DeliveryPath::Correction
-            || path == DeliveryPath::Backlog && (from_publisher.is_none() || was_routed);
+        let is_overwritten = match path {
+            DeliveryPath::Backlog if was_routed => state.has_replaced,
+            DeliveryPath::Backlog => from_publisher.is_none(),
+            DeliveryPath::Correction => true,
+            DeliveryPath::Direct => false,
+        };
         if is_durable && qos_header(&value.headers) > Some(QoS::AtMostOnce) && !is_overwritten {
             return false;
         }
@@ -338,6 +345,8 @@ impl TopicState {
             self.stored.filter(|known| known.payload.is_some() && known.payload == version.payload)
         {
             version.seen_at = known.seen_at;
+        } else {
+            self.has_replaced = self.stored.is_some_and(|known| !known.is_cleared);
         }
         if version.is_cleared {
             // Subscribers' lookups omit tombstones, so use the time since which the topic is known to be empty.

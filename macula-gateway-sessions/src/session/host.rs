@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
+use super::activity::ActiveNames;
 use super::occupancy::Occupancy;
 use super::queue::{Limits, Queue};
 use super::replication::Replication;
@@ -45,6 +46,9 @@ pub struct Host {
     /// The user credentials that were last [enforced](super::Sessions::enforce_access).
     access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
+    active: ActiveNames,
+    /// Held while `active` lacks the names that are being examined.
+    reviewing: Mutex<()>,
     sequences: Mutex<Sequences>,
     last_id: AtomicU64,
     /// The highest id among the sessions that were restored from disk.
@@ -72,6 +76,8 @@ impl Host {
             state_usage: StateUsage::new(node.state()),
             access: Mutex::default(),
             by_name: Mutex::default(),
+            active: ActiveNames::default(),
+            reviewing: Mutex::default(),
             sequences: Mutex::default(),
             last_id: AtomicU64::new(last_restored_id),
             last_restored_id,
@@ -101,6 +107,10 @@ impl Host {
 
     pub fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_name.lock().len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -160,6 +170,14 @@ impl Host {
         self.by_name.lock().values().cloned().collect()
     }
 
+    /// Returns the sessions that [need a review](SessionState::needs_review), without visiting the idle ones.
+    pub(super) fn to_review(&self) -> Vec<Arc<Session>> {
+        let _reviewing = self.reviewing.lock();
+        let names = std::mem::take(&mut *self.active.lock());
+        let sessions = names.iter().filter_map(|name| self.known(name));
+        sessions.filter(|session| session.state.reactivate_if(SessionState::needs_review)).collect()
+    }
+
     /// Returns the named session, or creates an unconfirmed one.
     pub(super) fn known_or_new(&self, name: &SessionName) -> Arc<Session> {
         self.known(name).unwrap_or_else(|| {
@@ -195,7 +213,7 @@ impl Host {
     ) -> Arc<Session> {
         let queue = Queue::new(limits, Occupancy::new(&self.quotas().queue_bytes, &name.user));
         let spill = Spill::new(self.quotas().queue_disk_bytes.user(&name.user).charge(0));
-        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone())
+        Session::new(id, name.clone(), rights, queue, spill, self.replication().clone(), self.active.clone())
     }
 
     /// Returns the named session, creating it if necessary, and whether it existed.
@@ -230,6 +248,8 @@ impl Host {
     /// Registers and returns `session`, or returns the existing session of that name.
     pub(super) fn add(&self, session: Arc<Session>) -> Arc<Session> {
         let session = self.by_name.lock().entry(session.name.clone()).or_insert(session).clone();
+        // A review may have discarded the name before the session was registered.
+        self.active.lock().insert(session.name.clone());
         self.replication().session_added(&session.name);
         session
     }
@@ -346,8 +366,9 @@ impl Host {
         self.all().into_iter().filter(is_owned_here).map(|session| session.info()).collect()
     }
 
+    /// Returns the offline sessions whose clients last connected to one of the selected other gateways.
     pub(super) fn with_home(&self, is_meant: impl Fn(&NodeId) -> bool) -> Vec<Arc<Session>> {
-        let mut sessions = self.all();
+        let mut sessions = self.to_review();
         sessions.retain(|session| {
             let state = session.state.lock();
             state.presence.is_offline() && state.ownership.claim().home.as_ref().is_some_and(&is_meant)

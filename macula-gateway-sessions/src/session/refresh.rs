@@ -148,15 +148,17 @@ impl Host {
     /// Reads the store for the subscriptions that made no lookup here, because they were resumed or declined retained
     /// values. Their clients are only sent later changes.
     async fn record_baselines(&self) {
-        let recorded_since = self.router().known_values.lock().reset_if_full();
+        if self.router().known_values.lock().reset_if_full() {
+            self.all().iter().for_each(|session| session.state.lock().subscriptions.forget_lookups());
+        }
         let mut missing: BTreeMap<Pattern, Vec<Arc<Session>>> = BTreeMap::new();
-        for session in self.all() {
+        for session in self.to_review() {
             let state = session.state.lock();
             if !state.presence.has_mqtt_client() || state.starts.is_waiting() {
                 continue;
             }
             for subscribed in state.subscriptions.values() {
-                if subscribed.subscription.group.is_none() && subscribed.looked_up_at < Some(recorded_since) {
+                if subscribed.subscription.group.is_none() && subscribed.looked_up_at.is_none() {
                     missing.entry(subscribed.subscription.pattern.clone()).or_default().push(session.clone());
                 }
             }

@@ -76,7 +76,7 @@ impl Host {
     /// Returns the offline members of each group that have queued messages.
     fn offline_members(&self) -> BTreeMap<Group, Vec<Arc<Session>>> {
         let mut members: BTreeMap<Group, Vec<Arc<Session>>> = BTreeMap::new();
-        for session in self.all() {
+        for session in self.to_review() {
             let state = session.state.lock();
             if state.is_absent() && state.queue.len() > 0 && state.subscriptions.has_groups() {
                 for group in state.subscriptions.waiting_groups(&state.queue) {

@@ -15,9 +15,9 @@ use macula_gateway_clients::publish::Will;
 use macula_gateway_clients::quota::Charge;
 use macula_gateway_clients::users::{Credential, Rights};
 use macula_mqtt::QoS;
-use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::activity::{ActiveNames, TrackedMutex};
 use super::deferred::DeferredValues;
 use super::losses::{LossCounter, Losses};
 use super::own_messages::OwnMessages;
@@ -44,7 +44,7 @@ use crate::store::{Receipt, SavedSession, SavedSubscription, SavedWill, SessionW
 pub struct Session {
     pub id: SessionId,
     pub(super) name: SessionName,
-    pub(super) state: Mutex<SessionState>,
+    pub(super) state: TrackedMutex<SessionState>,
 }
 
 pub(super) struct SessionState {
@@ -119,6 +119,7 @@ impl Session {
         queue: Queue,
         spill: Spill,
         replication: Replication,
+        active: ActiveNames,
     ) -> Arc<Self> {
         let of = name.clone();
         let state = |me: &Weak<Self>| SessionState {
@@ -150,7 +151,7 @@ impl Session {
             is_slow: false,
             has_started_clean: false,
         };
-        Arc::new_cyclic(|me| Self { id, name, state: Mutex::new(state(me)) })
+        Arc::new_cyclic(|me| Self { id, name, state: TrackedMutex::new(state(me), active) })
     }
 
     /// Queues a message that matches one of the session's subscriptions.
@@ -282,7 +283,22 @@ impl Session {
     }
 }
 
+impl AsRef<SessionName> for SessionState {
+    fn as_ref(&self) -> &SessionName {
+        &self.name
+    }
+}
+
 impl SessionState {
+    /// Returns whether time or a change in the mesh can give a periodic review something to do for the session.
+    pub(super) fn needs_review(&self) -> bool {
+        let me = self.replication.node().node_id();
+        let lacks_lookup = |it: &Subscribed| it.subscription.group.is_none() && it.looked_up_at.is_none();
+        self.ownership.needs_review(&me, self.replication.uptime())
+            || (self.presence.is_offline() && self.queue.len() > 0 && self.subscriptions.has_groups())
+            || (self.presence.has_mqtt_client() && self.subscriptions.values().any(lacks_lookup))
+    }
+
     /// Returns whether the session outlives its connection and its gateway.
     pub(super) fn is_persistent(&self) -> bool {
         self.promise == Promise::Written && !self.expires_after.is_zero()

@@ -173,6 +173,10 @@ impl Subscriptions {
         }
     }
 
+    pub(super) fn forget_lookups(&mut self) {
+        self.by_place.values_mut().for_each(|subscribed| subscribed.looked_up_at = None);
+    }
+
     /// Marks all subscriptions as [earlier](Provenance::Earlier) ones.
     pub(super) fn age(&mut self) {
         self.by_place.values_mut().for_each(|subscribed| subscribed.provenance = Provenance::Earlier);

@@ -242,7 +242,7 @@ impl Sessions {
     pub(crate) fn review_owners(&self, duty: impl Fn(&NodeId) -> Duty, has_new_contact: bool) {
         let mut taken = Vec::new();
         let mut departed = BTreeSet::new();
-        for session in self.all() {
+        for session in if has_new_contact { self.all() } else { self.host().to_review() } {
             let mut state = session.state.lock();
             let now = self.replication().uptime();
             if let Some(epoch) = state.ownership.poll_former_replicas(now) {
@@ -275,7 +275,7 @@ impl Sessions {
             stamp.map(|stamp| (session, stamp))
         };
         while !self.node().closed().is_cancelled() {
-            let uncertain: Vec<_> = self.all().into_iter().filter_map(query).collect();
+            let uncertain: Vec<_> = self.host().to_review().into_iter().filter_map(query).collect();
             for batch in uncertain.chunks(QUERY_SESSIONS_MAX) {
                 let queries = batch.iter().map(|(session, stamp)| (WireName::from(&session.name), *stamp));
                 let Ok(answers) = self.replication().owners(queries.collect()).await else { continue };

@@ -103,6 +103,24 @@ async fn a_restored_subscriber_is_told_what_its_backup_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_subscriber_learns_of_its_gap_without_a_further_message() {
+    let mut mesh = Mesh::new(1);
+    let (subscriber, publisher) = (mesh.start(1), mesh.start(2));
+    mesh.connect(1, 2).await;
+    drop(subscribe(&subscriber, "archive", "#").await);
+    let backup = mesh.disks[&1].after_power_cut(&mut mesh.rng);
+    publish(&publisher, "meter", "lost").await.unwrap();
+    mesh.cut_power(1).await;
+    mesh.disks.insert(1, backup);
+
+    let restored = mesh.start(1);
+    restored.expect_forgotten_clients();
+    let mut archive = subscribe(&restored, "archive", "#").await;
+    mesh.connect(1, 2).await;
+    assert_eq!(next(&mut archive).await, "gap of 1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_subscriber_counts_its_own_lost_messages_once() {
     let mut mesh = Mesh::new(1);
     let server = mesh.start(1);

@@ -149,3 +149,20 @@ async fn the_age_of_a_message_does_not_depend_on_clocks_that_agree() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_board_keeps_the_time_of_its_server_when_it_meets_a_wrong_clock() {
+    let mut mesh = Mesh::new(1);
+    for (node, start, trust) in
+        [(1, NOW, ClockTrust::Likely), (2, 0, ClockTrust::Unknown), (3, NOW + HOUR, ClockTrust::Likely)]
+    {
+        mesh.wall_clock = Some(clock(start, trust));
+        mesh.start(node);
+    }
+    for peer in [1, 3] {
+        mesh.connect(2, peer).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    let time = mesh.node(2).now();
+    assert!(!time.is_uncertain && time.at.0.abs_diff(NOW) < 10_000, "{time:?}");
+}

@@ -67,9 +67,6 @@ pub(crate) struct Options {
     /// Inject this bug, and succeed at the first seed that fails only with it
     #[arg(long, value_name = "BUG")]
     plant: Option<PlantedBug>,
-    /// Also check the retained values on both sides of each scope
-    #[arg(long)]
-    retained: bool,
 }
 
 /// The state that the clients and the fault injector of one run share.
@@ -103,8 +100,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     if let Some(bug) = &options.plant {
         return options.batch.find_bug(&name(bug));
     }
-    let retained = if options.retained { " --retained" } else { "" };
-    let command = format!("deployment{retained}{}", faults_argument(&options.faults));
+    let command = format!("deployment{}", faults_argument(&options.faults));
     options.batch.run(&command, |seed| options.plan(seed).faults.iter().map(|it| it.number).collect())
 }
 
@@ -122,7 +118,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
         is_draining: Cell::new(false),
         is_verbose: options.batch.verbose,
     });
-    let scenario = timeout(plan.duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, &plan, options)));
+    let scenario = timeout(plan.duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, &plan)));
     let tasks = LocalSet::new();
     if tasks.run_until(scenario).await.is_err() {
         world.fail("the run hung".to_owned());
@@ -135,7 +131,7 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
     report
 }
 
-async fn run_scenario(world: &Rc<World>, plan: &Plan, options: &Options) {
+async fn run_scenario(world: &Rc<World>, plan: &Plan) {
     operator::create_mesh(world).await;
     spawn_local(archive::consume(world.clone()));
     client::start_all(world, CLOUD);
@@ -157,9 +153,7 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan, options: &Options) {
         sleep(DRAIN_INTERVAL).await;
         archive::read_capture(world).await;
         operator::read_losses(world).await;
-        if options.retained {
-            client::read_retained(world).await;
-        }
+        client::read_retained(world).await;
         if !check::is_incomplete(&world.history.borrow()) {
             break;
         }

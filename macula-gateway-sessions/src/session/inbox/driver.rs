@@ -183,7 +183,7 @@ impl Inbox {
     /// Waits until the sessions should be scanned again. `changes` is the store's count from before the last scan.
     async fn maintenance_due(&self, changes: Option<u64>, has_problem: bool) {
         sleep(MAINTENANCE_INTERVAL).await;
-        let skips = if has_problem { 0 } else { self.host.all().len() / SESSIONS_PER_SKIP };
+        let skips = if has_problem { 0 } else { self.host.len() / SESSIONS_PER_SKIP };
         for _ in 0..skips.min(SKIPS_MAX) {
             if self.host.store().map(Store::session_changes) != changes {
                 return;

@@ -1,19 +1,14 @@
 //! Predicts the effect of a policy on the persistent MQTT sessions of the whole mesh.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use macula_proto::NodeId;
 use macula_stream::GATEWAY_SUBSCRIPTION;
-use tokio::time::timeout;
 
 use super::{Preview, listed, rule};
 use crate::Operator;
 use crate::authorization::{Policy, Principal, Right};
 use crate::gateway::{ClientAction, ClientDetails, ClientRequest};
-
-/// Time for all gateways to list their clients.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The effect of a policy on persistent MQTT sessions.
 #[derive(Clone, Debug, Default)]
@@ -36,8 +31,7 @@ impl Operator<'_> {
     pub async fn session_effects(self, policy: &Policy) -> SessionEffects {
         let request = ClientRequest::new(ClientAction::List { subscriptions_max: u32::MAX as usize });
         let listing = async { self.gateway()?.request_clients(None, request).await };
-        let gateways =
-            timeout(LISTING_TIMEOUT, listing).await.ok().flatten().map(|it| it.gateways).unwrap_or_default();
+        let gateways = listing.await.map(|it| it.gateways).unwrap_or_default();
 
         // The backlogs also show the gateways that have been offline for long.
         let mut unchecked = BTreeSet::new();

@@ -266,8 +266,12 @@ fn check_order(
     let message = &history.messages[delivery.message];
     if history.messages[*newest].is_will && message.sent.len() > 1 {
         // The client has resent it on its next connection.
+    } else if history.messages[*newest].is_will
+        && history.is_apart_from_partner(history.origin(message), message.sent[0])
+    {
+        findings.excuse("a will from a gateway that could not reach the client's (DELIVERY.md, Order)");
     } else if message.topic.expires() && message.sent.last() > history.messages[*newest].sent.first() {
-        findings.excuse("a resent message whose first copy had expired (MQTT.md, Expiry)");
+        findings.excuse("a resent message whose first copy had expired (DELIVERY.md, Order)");
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (DELIVERY.md, Parked backlogs)");
     } else if was_on_lost_disk(history, client, message, delivery.at) {

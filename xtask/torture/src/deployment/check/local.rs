@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
 use crate::deployment::history::{
     CLOUD, ClientRecord, Condition, Ending, History, HostIndex, MessageIndex, Role, Topic,
@@ -62,12 +61,23 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
     }
 }
 
-/// Returns whether a subscriber's gateway has been restored, and has reported a gap.
+/// Returns whether a subscriber's gateway has reported a gap that a restore explains.
 fn is_told_of_gap(history: &History, client: &ClientRecord, at: Duration) -> bool {
     let mut losses = history.losses.iter().chain(&history.former_losses);
     matches!(client.role, Role::Hub | Role::Valve | Role::Backend)
-        && history.had(client.host, Duration::ZERO..at, |it| matches!(it, Condition::Restored(_)))
+        && (history.had(client.host, Duration::ZERO..at, |it| matches!(it, Condition::Restored(_)))
+            || has_publisher_advanced(history, client.host, at))
         && losses.any(|it| it.reporter == client.host && it.name == "gateway-sessions")
+}
+
+/// Returns whether a node was returning to `host` at a time, restored from a later backup than in an earlier restore.
+fn has_publisher_advanced(history: &History, host: HostIndex, at: Duration) -> bool {
+    history.disturbances.iter().any(|second| {
+        let Condition::Restored(later) = second.condition else { return false };
+        let is_earlier = |it| matches!(it, Condition::Restored(backup) if backup < later);
+        (second.period.end..history.transferred(second.host, host, second.period.end)).contains(&at)
+            && history.had(second.host, later..second.period.start, is_earlier)
+    })
 }
 
 fn check_message(findings: &mut Findings<'_>, index: MessageIndex) {
@@ -120,6 +130,5 @@ fn must_be_prompt(history: &History, host: HostIndex, period: Range<Duration>) -
 fn is_working(history: &History, host: HostIndex, period: Range<Duration>) -> bool {
     let is_own_fault =
         |it: Condition| it.is_down() || matches!(it, Condition::FullDisk | Condition::Enrolling);
-    let is_apart = |partner| history.transferred(host, partner, period.start) > period.start + TRANSFER_TIME;
-    !history.had(host, period.clone(), is_own_fault) && !history.partner(host).is_some_and(is_apart)
+    !history.had(host, period.clone(), is_own_fault) && !history.is_apart_from_partner(host, period.start)
 }

@@ -27,6 +27,11 @@ impl History {
             .find(|other| *other != host && self.places[*other].site == self.places[host].site)
     }
 
+    /// Returns whether a host's site has another node, and a fault keeps the two from exchanging messages at a time.
+    pub(super) fn is_apart_from_partner(&self, host: HostIndex, at: Duration) -> bool {
+        self.partner(host).is_some_and(|partner| self.transferred(host, partner, at) > at + TRANSFER_TIME)
+    }
+
     /// Returns whether a client may see a message and subscribes to its topic.
     pub(super) fn wants(&self, client: &ClientRecord, message: &Message) -> bool {
         let is_own = self.places[client.host].site == message.site;
