@@ -53,7 +53,16 @@ pub struct Store {
     /// Dead or departed announcers whose records are hidden.
     gone: BTreeSet<NodeId>,
     expiry: BTreeSet<(Timestamp, Distance, NodeId)>,
+    /// The entries of `expiry` that withdraw non-persistent records, for each quota that counts them.
+    withdrawals: BTreeMap<QuotaOwner, BTreeSet<(Timestamp, Distance, NodeId)>>,
     bytes: usize,
+}
+
+/// A party whose number of records is limited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum QuotaOwner {
+    Announcer(NodeId),
+    Subnet(Subnet),
 }
 
 #[derive(Debug)]
@@ -100,6 +109,7 @@ impl Store {
             per_subnet: SubnetCounts::default(),
             gone: BTreeSet::new(),
             expiry: BTreeSet::new(),
+            withdrawals: BTreeMap::new(),
             bytes: 0,
         }
     }
@@ -157,6 +167,7 @@ impl Store {
             }
             Some(_) => Put::Changed,
             None => {
+                self.evict_withdrawals(&record);
                 self.check_subnets(&key, &record)?;
                 let room = self.make_room(&key, &announcer, cost(&record));
                 let more = !record.body().withdrawn;
@@ -316,6 +327,31 @@ impl Store {
         distances.filter_map(|distance| Some((*distance, self.keys.get(distance)?.records.get(announcer)?)))
     }
 
+    /// Removes the oldest withdrawal under each quota that has no room for `record`. A holder that has missed that
+    /// withdrawal can then show the old record until it expires.
+    fn evict_withdrawals(&mut self, record: &SignedRecord) {
+        for owner in self.quota_owners(record) {
+            let is_full = match &owner {
+                QuotaOwner::Announcer(id) => {
+                    self.per_announcer.get(id).is_some_and(|keys| keys.len() >= self.quotas.per_announcer)
+                }
+                QuotaOwner::Subnet(subnet) => self.per_subnet.of(subnet) >= self.quotas.per_subnet,
+            };
+            if is_full
+                && let Some(&(_, distance, announcer)) =
+                    self.withdrawals.get(&owner).and_then(BTreeSet::first)
+            {
+                self.take(distance, &announcer);
+            }
+        }
+    }
+
+    fn quota_owners(&self, record: &SignedRecord) -> Vec<QuotaOwner> {
+        let mut owners = vec![QuotaOwner::Announcer(record.body().announcer.id)];
+        owners.extend(self.subnets(record).into_iter().map(QuotaOwner::Subnet));
+        owners
+    }
+
     /// Makes space for a new record by evicting records with farther keys. Fails with the quota that was
     /// exceeded if that is not possible.
     fn make_room(&mut self, key: &Key, announcer: &NodeId, bytes: usize) -> Result<(), Refusal> {
@@ -369,6 +405,11 @@ impl Store {
         self.bytes += cost(&held.record);
         self.per_subnet.add(&self.limits.subnets(&body.announcer));
         self.expiry.insert((held.expires, distance, announcer));
+        if body.withdrawn && !body.lasting {
+            for owner in self.quota_owners(&held.record) {
+                self.withdrawals.entry(owner).or_default().insert((held.expires, distance, announcer));
+            }
+        }
         self.per_announcer.entry(announcer).or_default().insert(distance);
         let key_records = self.keys.entry(distance).or_insert_with(|| KeyRecords {
             key,
@@ -385,6 +426,13 @@ impl Store {
             self.keys.remove(&distance);
         }
         self.expiry.remove(&(held.expires, distance, *announcer));
+        for owner in self.quota_owners(&held.record) {
+            let Some(withdrawals) = self.withdrawals.get_mut(&owner) else { continue };
+            withdrawals.remove(&(held.expires, distance, *announcer));
+            if withdrawals.is_empty() {
+                self.withdrawals.remove(&owner);
+            }
+        }
         self.bytes -= cost(&held.record);
         self.per_subnet.remove(&self.limits.subnets(&held.record.body().announcer));
         if let Some(distances) = self.per_announcer.get_mut(announcer) {

@@ -157,6 +157,31 @@ proptest! {
 }
 
 #[test]
+fn the_oldest_withdrawals_give_way_to_new_records() {
+    let public = |n: u8, announcer: u8, withdrawn: bool| {
+        let mut body = RecordBody { withdrawn, ..body(key(n), announcer, 1 + u64::from(withdrawn)) };
+        body.announcer.addrs = vec![([203, 0, 113, announcer], 4000).into()];
+        signed(body, announcer)
+    };
+    for (quotas, next) in [
+        (Quotas { per_announcer: 2, ..Quotas::default() }, 1),
+        (Quotas { per_subnet: 2, ..Quotas::default() }, 2),
+    ] {
+        let mut store = store(quotas);
+        for n in 1..=5 {
+            for withdrawn in [false, true] {
+                assert_eq!(store.put(at(n.into()), UNIX, public(n, 1, withdrawn)), Ok(Put::Changed));
+            }
+        }
+        assert_eq!(store.put(at(6), UNIX, public(6, next, false)), Ok(Put::Changed));
+        assert_eq!(store.put(at(6), UNIX, public(5, 1, false)), Err(Refusal::Outdated));
+        assert_eq!(store.put(at(6), UNIX, public(7, next, false)), Ok(Put::Changed));
+        assert!(store.put(at(6), UNIX, public(8, next, false)).is_err());
+        assert!(store.withdrawals.is_empty());
+    }
+}
+
+#[test]
 fn subnet_quotas_apply_per_key_and_in_total() {
     let at_host = |n: u8, announcer: u8, host: [u8; 4], sequence| {
         let mut body = body(key(n), announcer, sequence);

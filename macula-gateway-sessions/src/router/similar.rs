@@ -2,7 +2,7 @@
 //!
 //! Thousands of devices may subscribe like this, and each mesh subscription costs memory on several nodes.
 //! Above a threshold, the gateway subscribes to `devices.*.set` instead and drops the messages that no client
-//! wants.
+//! wants. Above a higher one, any patterns with a common prefix become `devices.#`.
 
 use std::collections::HashMap;
 
@@ -11,17 +11,24 @@ use macula::pubsub::Pattern;
 /// Number of similar patterns that are subscribed individually.
 const SIMILAR_MAX: usize = 64;
 
-/// Counts exact patterns by shape, which is the pattern with one segment replaced by `*`.
+/// The same limit for patterns that only have a prefix in common.
+const PER_PREFIX_MAX: usize = 2_048;
+
+/// Maximum number of segments in such a prefix.
+const PREFIX_SEGMENTS_MAX: usize = 4;
+
+/// Counts patterns by their [shapes].
 #[derive(Default)]
 pub(super) struct SimilarPatterns(HashMap<Box<str>, usize>);
 
 impl SimilarPatterns {
     /// Returns a wildcard pattern to use instead of `pattern` if there are too many similar ones.
     pub(super) fn wider(&self, pattern: &Pattern) -> Option<Pattern> {
-        let mut shapes = shapes(pattern);
-        let shape =
-            shapes.find(|shape| self.0.get(shape.as_str()).is_some_and(|count| *count >= SIMILAR_MAX));
-        shape?.parse().ok()
+        let is_common = |shape: &String| {
+            let count_max = if shape.ends_with('#') { PER_PREFIX_MAX } else { SIMILAR_MAX };
+            self.0.get(shape.as_str()).is_some_and(|count| *count >= count_max)
+        };
+        shapes(pattern).find(is_common)?.parse().ok()
     }
 
     /// Counts a pattern that is subscribed individually.
@@ -44,21 +51,36 @@ impl SimilarPatterns {
     }
 }
 
-/// Yields `pattern` with each segment in turn replaced by `*`. Yields nothing if it has a wildcard or only
-/// one segment.
+/// Yields the patterns that may stand in for `pattern`, narrowest first. If it has several segments and no wildcard, each
+/// segment in turn is replaced by `*`. Its prefixes follow, each with `#`.
 fn shapes(pattern: &Pattern) -> impl Iterator<Item = String> {
-    let segments: Vec<&str> = pattern.as_str().split('.').collect();
+    let text = pattern.as_str();
+    let segments: Vec<&str> = text.split('.').collect();
     let count = if segments.len() > 1 && pattern.is_exact() { segments.len() } else { 0 };
-    (0..count).map(move |at| {
+    let ends: Vec<usize> = text.match_indices('.').take(PREFIX_SEGMENTS_MAX).map(|(at, _)| at).collect();
+    let with_wildcard = (0..count).map(move |at| {
         let mut shape = segments.clone();
         shape[at] = "*";
         shape.join(".")
-    })
+    });
+    with_wildcard.chain(ends.into_iter().rev().map(|end| format!("{}.#", &text[..end])))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_patterns_are_covered_by_their_longest_common_prefix() {
+        let mut similar = SimilarPatterns::default();
+        let wider = |similar: &SimilarPatterns, pattern: &str| similar.wider(&pattern.parse().unwrap());
+        for n in 0..PER_PREFIX_MAX {
+            assert_eq!(wider(&similar, "plant.cmd.x.#"), None);
+            similar.add(&format!("plant.cmd.{n}.#").parse().unwrap());
+        }
+        assert_eq!(wider(&similar, "plant.cmd.x.#").unwrap().as_str(), "plant.cmd.#");
+        assert_eq!(wider(&similar, "office.cmd.x.#"), None);
+    }
 
     #[test]
     fn similar_patterns_are_aggregated() {
