@@ -219,13 +219,25 @@ fn with_hop_limit(
     sent.map(drop)
 }
 
-/// Returns the bytes that `self` or `thread-self` has written to disk. Only Linux reports them.
-pub(crate) fn write_bytes(of: &str) -> Option<u64> {
-    if !cfg!(target_os = "linux") {
-        return None;
+/// The I/O counters of a process or thread.
+pub(crate) struct IoCounters(File);
+
+impl IoCounters {
+    /// Opens the counters of `self` or `thread-self`. Only Linux has them.
+    pub(crate) fn of(subject: &str) -> Option<Self> {
+        cfg!(target_os = "linux").then(|| File::open(format!("/proc/{subject}/io")))?.ok().map(Self)
     }
-    let counters = std::fs::read_to_string(format!("/proc/{of}/io")).ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+
+    /// Returns the bytes that have been written to disk so far.
+    pub(crate) fn write_bytes(&mut self) -> Option<u64> {
+        use std::io::{Read as _, Seek as _};
+
+        let mut buffer = [0; 512];
+        self.0.rewind().ok()?;
+        let length = self.0.read(&mut buffer).ok()?;
+        let counters = str::from_utf8(&buffer[..length]).ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok())
+    }
 }
 
 #[cfg(test)]

@@ -32,8 +32,11 @@ const VERIFYING_COST: usize = 8;
 /// Interval between sweeps for dropped watches.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Number of keys checked per periodic sweep. The next sweep resumes where this one stopped.
-const SWEEP_KEYS: usize = 4_096;
+/// Number of keys checked in one round of a periodic sweep. The next round resumes where this one stopped.
+const SWEEP_KEYS: usize = 128;
+
+/// Maximum number of rounds in a sweep, which ends at the first that finds nothing.
+const SWEEP_ROUNDS_MAX: usize = 32;
 
 /// Number of keys checked for dropped watches whenever a watch is created, so that cleanup keeps pace with
 /// creation.
@@ -351,14 +354,19 @@ impl<T: Transport> State<T> {
         }
     }
 
-    fn end_dropped_watches(&mut self, keys_max: usize) {
-        for key in self.registry.sweep(keys_max) {
-            self.node.unwatch(&key);
-        }
+    /// Returns whether there were any.
+    fn end_dropped_watches(&mut self, keys_max: usize) -> bool {
+        let dropped = self.registry.sweep(keys_max);
+        dropped.iter().for_each(|key| self.node.unwatch(key));
+        !dropped.is_empty()
     }
 
     fn sweep(&mut self) {
-        self.end_dropped_watches(SWEEP_KEYS);
+        for _ in 0..SWEEP_ROUNDS_MAX {
+            if !self.end_dropped_watches(SWEEP_KEYS) {
+                break;
+            }
+        }
         let local = self.transport.local();
         let now = self.now();
         self.node.set_local(now, local);

@@ -5,7 +5,7 @@ mod role;
 mod selection;
 mod view;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use macula_membership::{Member, MemberState, Membership as _, Tags};
 use macula_platform::node::SharedState;
@@ -69,9 +69,14 @@ fn offer<'a>(realms: impl IntoIterator<Item = &'a Realm>, is_durable: bool) -> S
 
 /// Returns a short hash of a realm's name. A collision only makes a node appear to store an additional realm.
 fn realm_hash(realm: &Realm) -> String {
-    let mut text = Key::derive("state-realm", realm, "").to_string();
-    text.truncate(REALM_CHARS);
-    text
+    fn derive(realm: &Realm) -> String {
+        let mut text = Key::derive("state-realm", realm, "").to_string();
+        text.truncate(REALM_CHARS);
+        text
+    }
+    // Every retained value needs it twice.
+    static OF_DEFAULT: LazyLock<String> = LazyLock::new(|| derive(&Realm::default()));
+    if *realm == Realm::default() { OF_DEFAULT.clone() } else { derive(realm) }
 }
 
 /// Returns whether a node's replicas of a realm are durable, or `None` if it stores none.
