@@ -71,7 +71,11 @@ impl StatePeers for Host {
 
 impl Proofs for Host {
     fn written(&self, _: &Realm, _: &Name, value: &Bytes) -> Option<Written> {
-        value.ends_with(b"!").then(|| decode(value).0)
+        (value.ends_with(b"!") && !self.is_revoked(value)).then(|| decode(value).0)
+    }
+
+    fn is_revoked(&self, value: &Bytes) -> bool {
+        decode(value).1 == "revoked!"
     }
 
     fn sign(&self, value: &Bytes) -> Option<Bytes> {
@@ -253,4 +257,19 @@ async fn lifetime_is_the_same_on_both_sides_whatever_the_clocks_show() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_of_a_revoked_board_yields_even_if_its_clock_was_ahead() {
+    let [server, site] = Node::pair(0);
+    let state = &server.running.node;
+    let at = UnixMillis(state.time().0.saturating_add_signed(HOUR_MS));
+    let written = Written { at, by: NodeId::from_bytes([9; 32]), number: 1, until: None };
+    state
+        .seal(server.realm(), &"van.door".parse().unwrap(), encode(written, "revoked!"), written)
+        .await
+        .unwrap();
+    site.go_online().await;
+    site.write("van.door", "new", None).await;
+    assert_eq!([server.read("van.door"), site.read("van.door")], ["new!"; 2]);
 }

@@ -186,6 +186,10 @@ impl Sessions {
             return None;
         }
         state.release_held();
+        if state.ownership.follows() == Some(to) {
+            // An owner that asks for its session may have lost it, and then has received none of its messages.
+            state.subscriptions.age();
+        }
         let dropped = state.queue.remember().shortfall().clone();
         let mut snapshot = Snapshot { dropped, ..state.snapshot() };
         snapshot.record.subscriptions = state.record().subscriptions;

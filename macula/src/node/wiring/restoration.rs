@@ -185,6 +185,16 @@ impl Restoration {
                 }
                 sleep(REVIEW_INTERVAL).await;
             }
+            while self.clock_wait().is_some() {
+                // If the members confirm this clock, the one that has dated the backup was ahead.
+                if durable.clock().is_caught_up()
+                    && let Err(error) =
+                        self.save(|record| record.taken_ms = SystemClock::default().unix().0).await
+                {
+                    tracing::debug!(%error, "could not correct the time of the backup; retrying");
+                }
+                sleep(REVIEW_INTERVAL).await;
+            }
             std::future::pending::<()>().await;
         };
         stop.run_until_cancelled(wait).await;
