@@ -225,9 +225,8 @@ impl Shared {
 
     /// Returns whether a message is for a subscription on one side, or must be kept for those that are still unknown.
     fn may_concern(&self, side: Side, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
-        // A node that never finds its mesh must not store all the traffic of its site.
-        let may_be_wanted = self.matcher.boundary.may_leave(message.realm, message.topic)
-            || (side == Side::Scope && self.unrouted.has_peer());
+        let may_be_wanted =
+            side == Side::Scope || self.matcher.boundary.may_leave(message.realm, message.topic);
         (message.is_acknowledged && may_be_wanted)
             || readers.iter().any(|id| self.side_of_reader(&self.store.ledger(), *id) == Some(side))
     }

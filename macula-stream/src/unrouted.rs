@@ -92,10 +92,6 @@ impl Unrouted {
         self.wait_for(&|_| !self.is_active()).await;
     }
 
-    pub(crate) fn has_peer(&self) -> bool {
-        self.progress.borrow().has_peer
-    }
-
     /// Records a connection to a peer that supports durable subscriptions.
     pub(crate) fn on_peer(&self) {
         self.progress.send_modify(|progress| progress.has_peer = true);

@@ -10,7 +10,7 @@ use macula_proto::{
     AllowAll, Capabilities, Clock, Ed25519Verifier, Frame, Gate, Liveness, NodeId, Realm, SecretKey,
     Timestamp, UnixMillis,
 };
-use macula_pubsub::{DurableOptions, Payload, SubscribeOptions};
+use macula_pubsub::{DurableOptions, Payload, Scope, SubscribeOptions};
 use macula_stream::{
     Backlog, Delivery, Durable, DurableConfig, DurableError, DurableSubscription, Environment, Limits,
     MemoryDisk, Outgoing, Placement, Recorded, Storage, WallClock,
@@ -35,6 +35,7 @@ pub(crate) struct Mesh {
     pub(crate) clock: Arc<SteppingClock>,
     pub(crate) wall_clock: Option<Arc<dyn WallClock>>,
     pub(crate) has_seeds: bool,
+    pub(crate) scope: Option<Arc<Scope>>,
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
     /// The names of the nodes that succeed their namesakes.
     pub(crate) servers: BTreeMap<u16, &'static str>,
@@ -80,6 +81,7 @@ impl Mesh {
             clock: Arc::default(),
             wall_clock: None,
             has_seeds: false,
+            scope: None,
             disks: BTreeMap::new(),
             servers: BTreeMap::new(),
             older: BTreeSet::new(),
@@ -112,6 +114,7 @@ impl Mesh {
         config.storage = storage;
         config.wall_clock.clone_from(&self.wall_clock);
         config.has_seeds = self.has_seeds;
+        config.scope.clone_from(&self.scope);
         config.limits = self.limits;
         config.node_name = self.servers.get(&n).copied().unwrap_or_default().into();
         config.succeeds_namesakes = self.servers.contains_key(&n);

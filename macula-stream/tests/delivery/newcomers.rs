@@ -1,12 +1,15 @@
 //! Nodes that publish before they know the subscriptions of their mesh.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use macula_proto::Realm;
+use macula_pubsub::{Scope, ScopeRules};
 use macula_stream::{DurableError, UNROUTED_QUEUE};
 use macula_testkit::wait_until;
 use tokio::time::sleep;
 
-use crate::mesh::{Mesh, backlog, next, publish, subscribe};
+use crate::mesh::{Mesh, backlog, id, next, publish, subscribe};
 
 #[tokio::test(start_paused = true)]
 async fn early_messages_survive_power_cuts_and_arrive_once_and_in_order() {
@@ -63,4 +66,20 @@ async fn an_early_message_is_refused_if_the_disk_is_full() {
     let board = mesh.start(1);
     mesh.disks[&1].set_capacity(Some(0));
     assert!(matches!(publish(&board, "meter", "1").await, Err(DurableError::Storage(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_board_keeps_unexported_messages_for_the_other_nodes_of_its_scope() {
+    let scope =
+        Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+    (1..=2).for_each(|n| scope.set_member(id(n), true));
+    let mut mesh = Mesh::new(4);
+    mesh.scope = Some(Arc::new(scope));
+    let mut display = subscribe(&mesh.start(1), "display", "sites.van.#").await;
+    mesh.has_seeds = true;
+    let board = mesh.start(2);
+    publish(&board, "sites.van.door", "open").await.unwrap();
+    mesh.connect(2, 1).await;
+    board.set_joined();
+    assert_eq!(next(&mut display).await, "open");
 }

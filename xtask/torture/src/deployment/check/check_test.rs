@@ -152,3 +152,15 @@ fn both_sides_of_a_scope_have_the_last_value() {
         assert_eq!(violations(&mut history, &[]), expected);
     }
 }
+
+#[test]
+fn a_will_may_overtake_only_while_the_gateways_of_its_site_are_apart() {
+    let mut history = history(Role::Backend, SERVER, Topic::Status);
+    history.places.push(Place { site: SHOP, number: 1, has_clock: true });
+    history.messages[1].is_will = true;
+    history.clients[CONSUMER].deliveries.reverse();
+    let partner = history.partner(SHOP).unwrap();
+    assert_eq!(violations(&mut history, &[(partner, Condition::UnsetClock, 90..130)]), []);
+    assert_eq!(violations(&mut history, &[(partner, Condition::UnsetClock, 10..30)]), [Order]);
+    assert_eq!(violations(&mut history, &[(VAN, Condition::UnsetClock, 90..130)]), [Order]);
+}

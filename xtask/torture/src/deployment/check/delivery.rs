@@ -227,10 +227,13 @@ fn has_lookup_missed(client: &ClientRecord, delivery: &Delivery, previous: Durat
     })
 }
 
-/// Returns whether a will may have been on the disk from which its gateway started.
-fn is_will_stored(history: &History, will: &Message) -> bool {
+/// Returns whether a will may have been on the disk from which its gateway started, or at a gateway that was out of reach.
+pub(super) fn is_will_stored(history: &History, will: &Message) -> bool {
     let origin = history.origin(will);
     let period = &history.connection_of(will).period;
+    if period.end < Duration::MAX && history.is_apart_from_partner(origin, period.end) {
+        return true;
+    }
     let deleted = history.transferred(origin, origin, period.end).saturating_add(PROCESSING_TIME);
     history.during(origin, period.start..Duration::MAX).any(|it| match it.condition {
         Condition::Restored(backup) => backup <= deleted,

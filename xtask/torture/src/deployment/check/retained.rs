@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::delivery::is_will_stored;
 use super::{Findings, Violation};
 use crate::deployment::history::{
     CLOUD, Condition, Ending, History, HostIndex, Message, MessageIndex, SERVER, SiteIndex, Topic,
@@ -49,7 +50,8 @@ fn possible_values(history: &History, site: SiteIndex, topic: Topic) -> Vec<Opti
         if message.is_will {
             values.extend(will.take().map(Some));
             let ending = history.connection_of(message).ending;
-            will = matches!(ending, Some(Ending::Closed | Ending::Vanished)).then_some(index);
+            let may_be_published = |ending| ending != Ending::Orderly || is_will_stored(history, message);
+            will = ending.is_some_and(may_be_published).then_some(index);
             continue;
         }
         if is_safe(history, message) {
