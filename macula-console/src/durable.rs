@@ -1,6 +1,6 @@
 //! Handlers for durable subscriptions and the outbox.
 
-use macula::pubsub::durable::{Backlog, DurableOptions, Loss, Undelivered, WhenFull};
+use macula::pubsub::durable::{Backlog, DurableOptions, Loss, UNROUTED_QUEUE, Undelivered, WhenFull};
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -140,10 +140,12 @@ pub(crate) fn describe_undelivered(node: &Node) -> Option<(u64, String)> {
 
 pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
     let node = &request.node;
+    let is_outgoing =
+        |it: &api::Backlog| !it.local || (it.name.starts_with(UNROUTED_QUEUE) && it.messages > 0);
     json(api::Outbox {
         persistent: node.operator().is_outbox_persistent(),
         disk_error: node.operator().outbox_error(),
-        backlogs: backlogs(node).into_iter().filter(|backlog| !backlog.local).collect(),
+        backlogs: backlogs(node).into_iter().filter(is_outgoing).collect(),
     })
 }
 

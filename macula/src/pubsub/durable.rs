@@ -8,7 +8,7 @@ pub use macula_pubsub::DurableOptions;
 use macula_pubsub::{Pattern, SubscribeOptions};
 pub use macula_stream::{
     Backlog, Delivery, DropReason, DurableError, DurableSubscription, GATEWAY_SUBSCRIPTION, Gap, LINK_PREFIX,
-    Loss, Parked, SUBSCRIPTIONS_MAX, WhenFull,
+    Loss, Parked, SUBSCRIPTIONS_MAX, UNROUTED_QUEUE, WhenFull,
 };
 // For the gateway.
 #[doc(no_inline)]

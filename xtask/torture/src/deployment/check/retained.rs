@@ -79,9 +79,20 @@ fn is_safe(history: &History, message: &Message) -> bool {
     let has_copy =
         |host: &usize| history.places[*host].site == message.site || (*host == SERVER && is_on_server);
     (0..history.places.len()).filter(has_copy).any(|host| {
-        let synced = history.transferred(origin, host, acknowledged).saturating_add(SYNC_TIME);
+        let synced = synced_at(history, origin, host, acknowledged);
         synced < lost && lost_at(host, synced).is_none()
     })
+}
+
+/// Returns the time by which a replica has synced a value that `origin` had at `since`. After an earlier crash, it needs
+/// the value again.
+fn synced_at(history: &History, origin: HostIndex, replica: HostIndex, since: Duration) -> Duration {
+    let synced = history.transferred(origin, replica, since).saturating_add(SYNC_TIME);
+    let mut disturbances = history.during(replica, since..synced);
+    match disturbances.find(|it| it.condition == Condition::Crashed && it.period.start > since) {
+        Some(crash) => synced_at(history, origin, replica, crash.period.end),
+        None => synced,
+    }
 }
 
 /// Returns whether a board that was destroyed after `since` was retired before a replacement had its values (SCOPES.md,
