@@ -139,7 +139,9 @@ pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
         }));
     }
     let mut nodes: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
-    nodes.sort_by(|(index, one), (other_index, other)| (&one.name, index).cmp(&(&other.name, other_index)));
+    crate::sort::by(&mut nodes, |(index, one), (other_index, other)| {
+        (&one.name, index).cmp(&(&other.name, other_index))
+    });
     let mut first = None;
     let found_by = |(_, mut node): (usize, Running)| {
         // A duplicate name selects only the first node, so list the others by socket path.

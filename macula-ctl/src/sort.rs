@@ -1,0 +1,43 @@
+//! Stable sorting of short lists. All callers share one instance of the algorithm, which otherwise adds tens of kilobytes each.
+
+use std::cmp::Ordering;
+
+pub(crate) fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
+    let mut places = sorted_places(items.len(), &|a, b| compare(&items[a], &items[b]));
+    for index in 0..items.len() {
+        while places[index] != index {
+            let place = places[index];
+            items.swap(index, place);
+            places.swap(index, place);
+        }
+    }
+}
+
+pub(crate) fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+    by(items, |a, b| key(a).cmp(&key(b)));
+}
+
+/// Returns the new index of each item.
+fn sorted_places(count: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..count).collect();
+    order.sort_by(|a, b| compare(*a, *b));
+    let mut places = vec![0; count];
+    for (place, index) in order.into_iter().enumerate() {
+        places[index] = place;
+    }
+    places
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn result_is_that_of_the_standard_sort() {
+        for count in 0..40 {
+            let mut items: Vec<(u32, u32)> = (0..count).map(|n| (n * 37 % 11, n)).collect();
+            let mut expected = items.clone();
+            expected.sort_by_key(|item| item.0);
+            super::by_key(&mut items, |item| item.0);
+            assert_eq!(items, expected);
+        }
+    }
+}
