@@ -3,6 +3,7 @@
 use std::path::Path;
 
 /// The resident memory of this process, as far as the system reports it.
+#[non_exhaustive]
 pub struct ResidentMemory {
     pub current_bytes: Option<u64>,
     pub peak_bytes: Option<u64>,
