@@ -21,7 +21,7 @@ pub fn resident_memory() -> ResidentMemory {
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn resident_memory() -> ResidentMemory {
+pub fn resident_memory() -> ResidentMemory {
     let current_bytes = memory_stats::memory_stats().map(|stats| stats.physical_mem as u64);
     ResidentMemory { current_bytes, peak_bytes: None }
 }
