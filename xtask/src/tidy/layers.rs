@@ -178,14 +178,18 @@ const SESSIONS: [&str; 12] = [
     "failures",
 ];
 
+/// The modules of `macula-gateway-core/src`.
+const GATEWAY_CORE: [&str; 4] = ["websocket", "hub", "statistics", "client_admin"];
+
 /// The modules of `macula-gateway/src`.
 const GATEWAY: [&str; 8] = ["fuzzing", "mqtt", "http", "listen", "control", "check", "gateway", "testing"];
 
 /// The source directories whose modules are ordered.
-const ORDERED: [(&str, &[&str]); 4] = [
+const ORDERED: [(&str, &[&str]); 5] = [
     ("macula/src/", &FACADE),
     ("macula-gateway-clients/src/", &CLIENTS),
     ("macula-gateway-sessions/src/", &SESSIONS),
+    ("macula-gateway-core/src/", &GATEWAY_CORE),
     ("macula-gateway/src/", &GATEWAY),
 ];
 
@@ -296,6 +300,7 @@ mod tests {
         assert_eq!(count("node/core.rs", "use crate::mesh::Ticket;\n/// See [`crate::mesh`]."), 1);
         assert_eq!(count("error.rs", "mod tests {\n    use crate::Node;"), 0);
         assert_eq!(count("unlisted.rs", ""), 1);
+        assert_eq!(check_module("macula-gateway-core/src/websocket.rs", "use crate::hub::Hub;").len(), 1);
         assert_eq!(
             check_module("macula-gateway-sessions/src/store.rs", "use crate::session::Session;").len(),
             1
