@@ -3,7 +3,17 @@
 use std::cmp::Ordering;
 
 pub(crate) fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
-    let mut places = sorted_places(items.len(), &|a, b| compare(&items[a], &items[b]));
+    let places = sorted_places(items.len(), &|a, b| compare(&items[a], &items[b]));
+    permute(items, places);
+}
+
+/// Computes each item's key once.
+pub(crate) fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+    let keys: Vec<K> = items.iter().map(key).collect();
+    permute(items, sorted_places(keys.len(), &|a, b| keys[a].cmp(&keys[b])));
+}
+
+fn permute<T>(items: &mut [T], mut places: Vec<usize>) {
     for index in 0..items.len() {
         while places[index] != index {
             let place = places[index];
@@ -11,10 +21,6 @@ pub(crate) fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
             places.swap(index, place);
         }
     }
-}
-
-pub(crate) fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
-    by(items, |a, b| key(a).cmp(&key(b)));
 }
 
 /// Returns the new index of each item.
