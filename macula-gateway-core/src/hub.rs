@@ -312,13 +312,13 @@ impl Hub {
         self.quotas
             .state_bytes
             .configure(config.state.memory_max as u64, config.gateway.user_share_percent as u64);
-        // Revoke connections first, so that a client has its close reason before its session is deleted.
         let is_same_access = enforced.access.as_ref().is_some_and(|enforced| enforced.is_same(&access));
         let is_same_config =
             enforced.config.replace(config.clone()).is_some_and(|last| Arc::ptr_eq(&last, &config));
-        // Certificates also become invalid by expiring.
+        // The CA files may change while the configuration stays the same.
         let is_unchanged = is_same_access && is_same_config && config.gateway.client_ca_file.is_none();
         let first_unchecked = std::mem::replace(&mut enforced.clients, self.clients.next_number());
+        // Revoke connections first, so that a client has its close reason before its session is deleted.
         self.check_clients(if is_unchanged { first_unchecked } else { 0 }, &config);
         if !is_same_access {
             self.sessions.enforce_access(&access);
