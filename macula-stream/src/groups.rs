@@ -20,7 +20,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use crate::boundary::Side;
 use crate::drop_reason::DropReason;
 use crate::names::backlog_name;
 use crate::service::Shared;
@@ -142,14 +141,18 @@ impl Shared {
         groups
     }
 
-    /// Returns the groups that must get `message`, and have a persistent member at another node on one of `sides`.
-    pub(crate) fn groups_on(&self, message: &Outgoing<'_>, sides: &[Side]) -> Vec<Group> {
+    /// Returns the groups that must get `message`, and have a persistent member at another node that `is_selected`.
+    pub(crate) fn groups_at(
+        &self,
+        message: &Outgoing<'_>,
+        is_selected: &dyn Fn(&NodeId) -> bool,
+    ) -> Vec<Group> {
         let mut groups = Vec::new();
-        if message.is_acknowledged && !sides.is_empty() {
+        if message.is_acknowledged {
             for (group, proxy) in self.persistent_groups(message.realm, message.topic, Some(&*self.gate)) {
                 // Without a disk, the publisher would wait for a proxy that is down.
                 let can_store = !self.is_volatile || self.liveness.is_present(&proxy);
-                if proxy != self.me && can_store && sides.contains(&self.matcher.boundary.side_of(&proxy)) {
+                if proxy != self.me && can_store && is_selected(&proxy) {
                     groups.push(group);
                 }
             }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{NodeId, PublicationTime, Realm};
+use macula_proto::{NodeId, PublicationTime};
 use macula_pubsub::Group;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -78,10 +78,13 @@ impl Shared {
             self.matcher.readers(&message, self.me, &*self.gate);
         unknown.retain(|side| self.may_concern(*side, &message, &readers));
         let is_unrouted = !unknown.is_empty();
-        let mut groups = self.groups_on(&message, &unknown);
+        let side_of = |node: &NodeId| self.matcher.boundary.side_of(node);
+        let caught_up = if is_unrouted { unrouted::caught_up(&self.store.ledger()) } else { Vec::new() };
+        let is_deferred = |node: &NodeId| unknown.contains(&side_of(node)) && !caught_up.contains(node);
+        let mut groups = if is_unrouted { self.groups_at(&message, &is_deferred) } else { Vec::new() };
         let mut distant_groups = Vec::new();
         if is_local_first && self.matcher.boundary.0.is_some() && !unknown.contains(&Side::Mesh) {
-            distant_groups = self.groups_on(&message, &[Side::Mesh]);
+            distant_groups = self.groups_at(&message, &|node| side_of(node) == Side::Mesh);
         }
         let is_needed = is_unrouted || !distant_groups.is_empty();
         if readers.is_empty() && !is_needed {
@@ -103,15 +106,15 @@ impl Shared {
         if self.store.is_closed() {
             return Err(DurableError::Closed);
         }
-        if unknown.iter().any(|side| !self.unrouted.is_active_for(*side)) {
+        if unknown.iter().any(|side| !self.unrouted.is_active_for(*side))
+            || (is_unrouted && unrouted::caught_up(&ledger) != caught_up)
+        {
             // The message may have been matched before the subscriptions arrived.
             drop(ledger);
             return self.record(message, time, is_local_first);
         }
-        let mut ordinals = Vec::new();
-        for side in unknown {
-            ordinals.append(&mut self.divert(&mut ledger, message.realm, side, &mut readers));
-        }
+        let mut ordinals = if is_unrouted { defer(&ledger, &mut readers, &is_deferred) } else { Vec::new() };
+        readers.extend(unknown.iter().map(|side| unrouted::queue_of(&mut ledger, message.realm, *side)));
         for group in distant_groups {
             readers.push(self.group_backlog(&mut ledger, message.realm, &group));
             groups.push(group);
@@ -227,36 +230,9 @@ impl Shared {
     fn may_concern(&self, side: Side, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
         let may_be_wanted =
             side == Side::Scope || self.matcher.boundary.may_leave(message.realm, message.topic);
+        let mut owners = readers.iter().filter_map(|id| self.store.ledger().remote_owner(*id));
         (message.is_acknowledged && may_be_wanted)
-            || readers.iter().any(|id| self.side_of_reader(&self.store.ledger(), *id) == Some(side))
-    }
-
-    /// Returns `None` for a local reader.
-    pub(crate) fn side_of_reader(&self, ledger: &Ledger, id: ReaderId) -> Option<Side> {
-        Some(self.matcher.boundary.side_of(&ledger.reader(id)?.destination.remote_owner()?))
-    }
-
-    /// Replaces the `readers` on one side with the queue of [`unrouted`] messages. Returns the ordinals that make the
-    /// proxies among them wait for the durable copy.
-    fn divert(
-        &self,
-        ledger: &mut Ledger,
-        realm: &Realm,
-        side: Side,
-        readers: &mut Vec<ReaderId>,
-    ) -> Vec<(NodeId, u64)> {
-        let mut ordinals = Vec::new();
-        readers.retain(|id| {
-            let Some(Reader { destination, .. }) = ledger.reader(*id) else { return false };
-            let owner = destination.remote_owner().filter(|it| self.matcher.boundary.side_of(it) == side);
-            let Some(owner) = owner else { return true };
-            if destination.definition.is_proxy() {
-                ordinals.push((owner, 0));
-            }
-            false
-        });
-        readers.push(unrouted::queue_of(ledger, realm, side));
-        ordinals
+            || owners.any(|it| self.matcher.boundary.side_of(&it) == side)
     }
 
     /// Stops storing messages for this node's proxy once it has restored its sessions. Waits for its backlog to
@@ -393,6 +369,25 @@ impl Recorded {
         owner.map_or(!reader.destination.awaits_sync(), |owner| liveness.is_present(&owner))
             && (*is_volatile || age < self.wait_max)
     }
+}
+
+/// Removes the `readers` that get a message later, from the [`unrouted`] ones. Returns the ordinals that make the proxies
+/// among them wait for the durable copy.
+fn defer(
+    ledger: &Ledger,
+    readers: &mut Vec<ReaderId>,
+    is_deferred: &dyn Fn(&NodeId) -> bool,
+) -> Vec<(NodeId, u64)> {
+    let mut ordinals = Vec::new();
+    readers.retain(|id| {
+        let Some(Reader { destination, .. }) = ledger.reader(*id) else { return false };
+        let Some(owner) = destination.remote_owner().filter(is_deferred) else { return true };
+        if destination.definition.is_proxy() {
+            ordinals.push((owner, 0));
+        }
+        false
+    });
+    ordinals
 }
 
 fn is_local_named(reader: &Reader, name: &str) -> bool {

@@ -568,6 +568,12 @@ impl<T: Transport> Durable<T> {
         self.shared.unrouted.on_informed(&mut self.shared.store.ledger());
     }
 
+    /// Records that one of the [sources](Self::unconfirmed_sources) is in this node's scope. Unless it is new too, it has
+    /// revealed all the others.
+    pub fn confirm_source_in_scope(&self, peer: NodeId) {
+        self.shared.unrouted.on_source_in_scope(peer);
+    }
+
     /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.
     pub fn scope_claimants(&self) -> Vec<NodeId> {
         let ledger = self.shared.store.ledger();

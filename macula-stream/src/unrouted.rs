@@ -2,6 +2,9 @@
 //!
 //! They wait in one local queue per realm and [`Side`], and are then copied into the backlogs that match. Until a side's
 //! queues are empty, all messages for its nodes pass through them, which preserves their order.
+//!
+//! The nodes of a scope must not wait for the uplink, but may all be new and unaware of a further one. Each therefore
+//! *catches up* as soon as it is known: it gets copies of the queued messages, and bypasses the queues from then on.
 
 mod replay;
 
@@ -13,7 +16,7 @@ use tokio::sync::watch;
 
 use crate::boundary::Side;
 use crate::names::{UNROUTED_QUEUE, UNROUTED_SCOPE_QUEUE};
-use crate::store::{COMPARED_KEY, Destination, Ledger, Reader, ReaderId};
+use crate::store::{CAUGHT_UP_KEY, COMPARED_KEY, Destination, Ledger, Reader, ReaderId};
 
 /// A node's progress in learning the subscriptions of its mesh.
 pub(crate) struct Unrouted {
@@ -31,6 +34,10 @@ struct JoinProgress {
     is_informed: bool,
     /// The peers whose tables this node has. Only the first is listed unless it is learning.
     compared: Vec<NodeId>,
+    /// The peers that have sent their tables, and were no longer new.
+    established: Vec<NodeId>,
+    /// Whether one of those belongs to this node's scope.
+    knows_scope: bool,
     /// Whether the node has joined, and so knows the certificates and scopes by which subscriptions are matched.
     has_joined: bool,
     /// Whether a node that has started without seeds is in the middle of its first join.
@@ -107,10 +114,25 @@ impl Unrouted {
         // Without a disk, publishers have to wait while the node is learning, which must not need the uplink.
         match self.scope_realm.as_ref().filter(|_| !self.is_volatile) {
             None => self.on_informed(ledger),
-            // The queue shows after a restart that the known subscriptions may not be all.
-            Some(realm) if self.is_active_for(Side::Mesh) => _ = queue_of(ledger, realm, Side::Mesh),
-            Some(_) => {}
+            // The queues show after a restart that the known subscriptions may not be all.
+            Some(realm) => {
+                for side in Side::ALL.into_iter().filter(|side| self.is_active_for(*side)) {
+                    queue_of(ledger, realm, side);
+                }
+            }
         }
+    }
+
+    /// Records that this node has all announcements of a peer that knows the nodes of its own scope.
+    pub(crate) fn on_established_peer(&self, peer: NodeId) {
+        if self.is_active_for(Side::Scope) && !self.progress.borrow().established.contains(&peer) {
+            self.progress.send_modify(|progress| progress.established.push(peer));
+        }
+    }
+
+    /// Records that a peer whose table this node has belongs to its scope.
+    pub(crate) fn on_source_in_scope(&self, peer: NodeId) {
+        self.progress.send_modify(|progress| progress.knows_scope |= progress.established.contains(&peer));
     }
 
     /// Waits until this node has tables without knowing whether one is from outside its scope, and returns their peers.
@@ -157,7 +179,7 @@ impl JoinProgress {
     /// Returns whether the node knows the subscriptions on one side.
     fn knows(&self, side: Side) -> bool {
         let is_first_member = self.has_seeds && !self.has_peer;
-        let has_table = self.is_informed || (side == Side::Scope && !self.compared.is_empty());
+        let has_table = self.is_informed || (side == Side::Scope && self.knows_scope);
         self.has_joined && !self.is_joining && (has_table || is_first_member)
     }
 }
@@ -171,6 +193,12 @@ impl Drop for Joining<'_> {
 fn is_new(ledger: &Ledger) -> bool {
     // Older releases do not record the comparison.
     !ledger.has_metadata(COMPARED_KEY) && ledger.readers().all(|(_, reader)| reader.destination.is_local())
+}
+
+/// Returns the nodes of the scope that have caught up.
+pub(crate) fn caught_up(ledger: &Ledger) -> Vec<NodeId> {
+    let ids = ledger.metadata_at(CAUGHT_UP_KEY).chunks(size_of::<NodeId>());
+    ids.filter_map(|id| NodeId::try_from(id).ok()).collect()
 }
 
 const fn queue_name(side: Side) -> &'static str {

@@ -3023,6 +3023,9 @@ pub struct DurableDigest {
     /// in the opening frame: the sender may lack messages that it has acknowledged
     #[prost(bool, tag = "3")]
     pub is_restored: bool,
+    /// in the opening frame: the sender may not know all nodes of its scope yet
+    #[prost(bool, tag = "4")]
+    pub is_new: bool,
 }
 /// DURABLE_OPEN. Opens the stream of one subscription's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

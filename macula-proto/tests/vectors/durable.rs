@@ -42,7 +42,7 @@ fn frames_of_durable_subscriptions() {
                 "durable-digest",
                 "Opens a comparison.",
                 FrameKind::DURABLE_DIGEST,
-                wire::DurableDigest { sum: 0x0102_0304_0506_0708, unix_ms: 0, is_restored: false },
+                wire::DurableDigest { sum: 0x0102_0304_0506_0708, ..Default::default() },
                 b"",
             ),
             frame(

@@ -110,8 +110,11 @@ impl<T: Transport> Gossip<T> {
                 let is_first = is_capable && self.advance(FirstComparison::NoPeer, FirstComparison::Running);
                 // Compare with the first capable peer, and with later ones only if the table is not empty. In
                 // a mesh without durable subscriptions, each node therefore sends only one digest.
-                let needs_comparison = is_capable
-                    && (is_first || self.shared.unrouted.is_active() || !self.shared.table.lock().is_empty());
+                // A new node in the same scope always needs one.
+                let may_be_awaited =
+                    self.shared.unrouted.is_active() || self.shared.matcher.boundary.0.is_some();
+                let needs_comparison =
+                    is_capable && (is_first || may_be_awaited || !self.shared.table.lock().is_empty());
                 let mut peers = self.state.peers.lock();
                 let known = peers.get(&peer.id);
                 let is_comparing = known.is_some_and(|known| known.is_comparing);
@@ -207,6 +210,7 @@ impl<T: Transport> Gossip<T> {
         let header = wire::DurableDigest {
             unix_ms: self.shared.message_clock.reference(),
             is_restored: self.shared.collection_secs.load(Relaxed) > 0,
+            is_new: self.shared.unrouted.is_active_for(Side::Scope),
             ..Default::default()
         };
         let opening = opening(&self.shared.table.lock(), header)?;
@@ -257,6 +261,9 @@ impl<T: Transport> Gossip<T> {
                 let newer =
                     self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?, buckets);
                 send(tx, &newer).await?;
+            }
+            if !theirs.is_new {
+                self.shared.unrouted.on_established_peer(from);
             }
             Ok(tx.finish()?)
         };

@@ -41,6 +41,8 @@ pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
 pub(crate) const TIMELINE_KEY: u64 = u64::from_be_bytes(*b"timeline");
 /// The metadata key that is set once a new node has compared its table of subscriptions with a peer's.
 pub(crate) const COMPARED_KEY: u64 = u64::from_be_bytes(*b"compared");
+/// The metadata key of the nodes that have [caught up](crate::unrouted) with a new node's messages.
+pub(crate) const CAUGHT_UP_KEY: u64 = u64::from_be_bytes(*b"caughtup");
 
 pub(crate) struct Ledger {
     pub(super) state: State,
@@ -125,6 +127,11 @@ impl Ledger {
         self.state.readers.get(&id)
     }
 
+    /// Returns `None` for a local reader.
+    pub(crate) fn remote_owner(&self, id: ReaderId) -> Option<NodeId> {
+        self.reader(id)?.destination.remote_owner()
+    }
+
     pub(crate) fn readers(&self) -> impl ExactSizeIterator<Item = (ReaderId, &Reader)> {
         self.state.readers.iter().map(|(id, reader)| (*id, reader))
     }
@@ -195,7 +202,11 @@ impl Ledger {
     }
 
     pub(crate) fn timeline(&self) -> &[u8] {
-        self.state.metadata.get(&TIMELINE_KEY).map_or(&[], Vec::as_slice)
+        self.metadata_at(TIMELINE_KEY)
+    }
+
+    pub(crate) fn metadata_at(&self, key: u64) -> &[u8] {
+        self.state.metadata.get(&key).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) const fn limits(&self) -> &Limits {
@@ -213,7 +224,7 @@ impl Ledger {
         self.state
             .metadata
             .iter()
-            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY].contains(key))
+            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY, CAUGHT_UP_KEY].contains(key))
             .map(|(_, value)| value.as_slice())
     }
 

@@ -1,14 +1,16 @@
 //! Copies the unrouted messages into the backlogs of the subscriptions that the node has learnt.
 
-use macula_proto::Realm;
+use std::collections::BTreeMap;
+
+use macula_proto::{NodeId, Realm};
 use tokio::time::{Duration, sleep};
 
-use super::first_queue;
+use super::{caught_up, first_queue, is_queue_for};
 use crate::boundary::Side;
 use crate::groups::message_id;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Position, ReaderId};
+use crate::store::{CAUGHT_UP_KEY, Entry, Ledger, Position, ReaderId};
 use crate::timeline::Recipient;
 use crate::{DropReason, DurableError, Outgoing};
 
@@ -18,19 +20,91 @@ const READ_BYTES: usize = 256 * 1024;
 /// Delay before the next attempt after a disk error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// Selects the nodes for which messages are copied.
+type Recipients<'a> = &'a (dyn Fn(&NodeId) -> bool + Sync);
+
 impl Shared {
     /// Empties the queues once the subscriptions are known. Never returns.
     pub(crate) async fn replay_unrouted(&self) {
+        let mut progress = self.unrouted.progress.subscribe();
         loop {
-            self.unrouted.wait_for(&|progress| self.unrouted.due_side(progress).is_some()).await;
-            let Some(side) = self.unrouted.due_side(&self.unrouted.progress.borrow()) else { continue };
-            if let Some((queue, realm)) = self.next_unrouted_queue(side)
-                && let Err(error) = self.replay_batch(queue, &realm, side).await
-            {
-                tracing::debug!(%error, "could not route the messages from before the first join; retrying");
-                sleep(RETRY_DELAY).await;
+            let due = self.unrouted.due_side(&progress.borrow_and_update());
+            if let Some(side) = due {
+                self.drain_side(side).await;
+            } else {
+                self.catch_up(&self.members_behind()).await;
+                let _ = progress.changed().await;
             }
         }
+    }
+
+    /// Moves one batch from a side's queues to its nodes.
+    async fn drain_side(&self, side: Side) {
+        let Some((queue, realm)) = self.next_unrouted_queue(side) else { return };
+        let served = caught_up(&self.store.ledger());
+        let recipients =
+            |node: &NodeId| self.matcher.boundary.side_of(node) == side && !served.contains(node);
+        let mut on_copied = |ledger: &mut Ledger, entry: &Entry| dequeue(ledger, queue, entry);
+        let copied = self.copy_batch(Position::front(queue), &realm, &recipients, &mut on_copied).await;
+        pause_after_error(copied).await;
+    }
+
+    /// Returns the scope's nodes whose subscriptions are known, and that have yet to catch up.
+    fn members_behind(&self) -> Vec<NodeId> {
+        let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
+        let ledger = self.store.ledger();
+        let progress = self.unrouted.progress.borrow();
+        let has_joined = progress.has_joined && !progress.is_joining && !progress.compared.is_empty();
+        if !has_joined || !self.unrouted.is_active_for(Side::Scope) {
+            return Vec::new();
+        }
+        let served = caught_up(&ledger);
+        let owners = ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner());
+        let mut behind = Vec::new();
+        for node in owners.chain(progress.compared.iter().copied()) {
+            if scope.has_member(&node) && !served.contains(&node) && !behind.contains(&node) {
+                behind.push(node);
+            }
+        }
+        behind
+    }
+
+    /// Copies the scope's queues for `nodes`, and keeps the entries for further ones.
+    async fn catch_up(&self, nodes: &[NodeId]) {
+        let mut copied = BTreeMap::new();
+        while let Some((queue, realm)) = self.next_queue_for(nodes, &copied) {
+            let last = copied.entry(queue).or_default();
+            let position = Position::after(queue, *last);
+            let mut on_copied = |_: &mut Ledger, entry: &Entry| *last = entry.index;
+            let batch = self.copy_batch(position, &realm, &|node| nodes.contains(node), &mut on_copied).await;
+            pause_after_error(batch).await;
+        }
+    }
+
+    /// Returns a queue with entries beyond the `copied` index, or else records that `nodes` have caught up.
+    fn next_queue_for(
+        &self,
+        nodes: &[NodeId],
+        copied: &BTreeMap<ReaderId, u64>,
+    ) -> Option<(ReaderId, Realm)> {
+        if nodes.is_empty() {
+            return None;
+        }
+        let mut ledger = self.store.ledger();
+        for (id, reader) in ledger.readers() {
+            if is_queue_for(reader, Side::Scope)
+                && !reader.is_drained()
+                && copied.get(&id) < Some(&reader.tail.index)
+            {
+                return Some((id, Realm::from_wire(&reader.destination.realm).unwrap_or_default()));
+            }
+        }
+        let mut served = ledger.metadata_at(CAUGHT_UP_KEY).to_vec();
+        nodes.iter().for_each(|node| served.extend_from_slice(node.as_bytes()));
+        ledger.set_metadata(CAUGHT_UP_KEY, served);
+        ledger.request_sync();
+        self.store.wake_writer();
+        None
     }
 
     /// Returns a queue with entries, or else removes the queues and lets later messages bypass them.
@@ -46,12 +120,18 @@ impl Shared {
         None
     }
 
-    async fn replay_batch(&self, queue: ReaderId, realm: &Realm, side: Side) -> Result<(), DurableError> {
+    async fn copy_batch(
+        &self,
+        mut position: Position,
+        realm: &Realm,
+        recipients: Recipients<'_>,
+        on_copied: &mut (dyn FnMut(&mut Ledger, &Entry) + Send),
+    ) -> Result<(), DurableError> {
         // Only the entries that are on disk can be read.
         self.store.sync().await?;
-        for entry in self.store.read(&mut Position::front(queue), READ_BYTES).await? {
+        for entry in self.store.read(&mut position, READ_BYTES).await? {
             let mut readers = match Content::decode(&entry.message) {
-                Some(content) => self.route_late(realm, side, &entry, &content)?,
+                Some(content) => self.route_late(realm, recipients, &entry, &content)?,
                 None => Vec::new(),
             };
             let mut ledger = self.store.ledger();
@@ -59,10 +139,10 @@ impl Shared {
                 return Err(DurableError::Storage(cause));
             }
             // Local subscriptions got the message when it was published.
-            readers.retain(|id| self.side_of_reader(&ledger, *id) == Some(side));
+            readers.retain(|id| ledger.remote_owner(*id).is_some_and(|owner| recipients(&owner)));
             // The copy is logged first, so that a power cut can only repeat it.
             ledger.republish(&readers, &entry);
-            dequeue(&mut ledger, queue, &entry);
+            on_copied(&mut ledger, &entry);
             readers.into_iter().for_each(|reader| self.wake_forwarder(reader));
             ledger.request_sync();
             self.store.wake_writer();
@@ -70,11 +150,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Stores a message for the queue groups on one side, and returns its matching readers.
+    /// Stores a message for the queue groups of `recipients`, and returns its matching readers.
     fn route_late(
         &self,
         realm: &Realm,
-        side: Side,
+        recipients: Recipients<'_>,
         entry: &Entry,
         content: &Content,
     ) -> Result<Vec<ReaderId>, DurableError> {
@@ -86,7 +166,7 @@ impl Shared {
             is_acknowledged: content.is_acknowledged,
             exemption: None,
         };
-        let groups = self.groups_on(&message, &[side]);
+        let groups = self.groups_at(&message, recipients);
         if !groups.is_empty() {
             // The publisher may have found a group in the directory, and has then used the same id.
             let payload = &content.payload.clone().or_id(&message_id(entry.run, entry.index));
@@ -94,6 +174,13 @@ impl Shared {
             self.append_for_groups(Outgoing { payload, ..message }, Some(time), &groups)?;
         }
         Ok(self.matcher.readers(&message, self.me, &*self.gate).readers)
+    }
+}
+
+async fn pause_after_error(result: Result<(), DurableError>) {
+    if let Err(error) = result {
+        tracing::debug!(%error, "could not route the messages from before the first join; retrying");
+        sleep(RETRY_DELAY).await;
     }
 }
 

@@ -83,3 +83,39 @@ async fn a_new_board_keeps_unexported_messages_for_the_other_nodes_of_its_scope(
     board.set_joined();
     assert_eq!(next(&mut display).await, "open");
 }
+
+#[tokio::test(start_paused = true)]
+async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
+    let scope =
+        Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+    (1..=3).for_each(|n| scope.set_member(id(n), true));
+    let mut mesh = Mesh::new(5);
+    mesh.scope = Some(Arc::new(scope));
+    let mut panel = subscribe(&mesh.start(1), "panel", "sites.van.#").await;
+    mesh.has_seeds = true;
+    let mut display = subscribe(&mesh.start(2), "display", "sites.van.#").await;
+    for message in ["1", "2"] {
+        let board = mesh.start(3);
+        publish(&board, "sites.van.door", message).await.unwrap();
+        mesh.connect(3, 2).await;
+        board.set_joined();
+        assert_eq!(next(&mut display).await, message);
+        board.confirm_source_in_scope(id(2));
+        sleep(Duration::from_secs(60)).await;
+        mesh.cut_power(3).await;
+    }
+
+    let board = mesh.start(3);
+    mesh.connect(3, 1).await;
+    mesh.connect(3, 2).await;
+    board.set_joined();
+    sleep(Duration::from_secs(1)).await;
+    board.confirm_source_in_scope(id(1));
+    wait_until("the queue is gone", || backlog(&board, "_unrouted.scope").is_none()).await;
+    publish(&board, "sites.van.door", "3").await.unwrap();
+    for expected in ["1", "2", "3"] {
+        assert_eq!(next(&mut panel).await, expected);
+    }
+    assert_eq!(next(&mut display).await, "3");
+    assert!((1..=3).all(|n| mesh.node(n).losses().is_empty()));
+}

@@ -42,6 +42,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which a new node checks whether it has met a node outside its scope.
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long a new node waits for the certificate of another node in its scope. It may have expired.
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A node's part in its scope.
 pub(crate) struct ScopeMember {
     pub(crate) scope: Arc<Scope>,
@@ -144,19 +147,33 @@ impl ScopeMember {
         }
     }
 
-    /// Tells a new node's outbox when it has the durable subscriptions from a node outside the scope. Never returns.
+    /// Tells a new node's outbox on which side of the boundary the sources of its durable subscriptions are. Never returns.
     async fn confirm_sources(&self, core: &Core) {
         let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
         let is_outside = |member: &Member| ScopeTag::of(member).map(|tag| tag.identity) != own;
         loop {
             let sources = core.durable.unconfirmed_sources().await;
             let mut events = core.membership.subscribe();
-            if core.membership.members().iter().any(|it| sources.contains(&it.id()) && is_outside(it)) {
-                core.durable.confirm_source();
+            let _ = timeout(CERTIFICATE_TIMEOUT, self.claimants_certified(core)).await;
+            let members = core.membership.members();
+            // The outbox copies its messages only for the nodes that are members by now.
+            self.review(core);
+            for source in members.iter().filter(|it| sources.contains(&it.id())) {
+                match is_outside(source) {
+                    true => core.durable.confirm_source(),
+                    false => core.durable.confirm_source_in_scope(source.id()),
+                }
             }
             if let Ok(Err(_)) = timeout(SOURCE_POLL_INTERVAL, events.recv()).await {
                 sleep(SOURCE_POLL_INTERVAL).await;
             }
+        }
+    }
+
+    /// Waits for the certificates of the nodes whose subscriptions claim this scope.
+    async fn claimants_certified(&self, core: &Core) {
+        while core.durable.scope_claimants().iter().any(|id| self.has_fitting_certificate(id).is_none()) {
+            sleep(SOURCE_POLL_INTERVAL).await;
         }
     }
 
