@@ -324,6 +324,12 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.trees.drop_departed_peers();
     }
 
+    /// Sets whether the directory can only have this node's records, in which case topics need no lookups. Clear it before
+    /// the directory gets its first peer.
+    pub fn set_alone(&self, is_alone: bool) {
+        self.inner.core.routes.set_alone(is_alone);
+    }
+
     /// Signals that this previously isolated node has joined a mesh. Subscribers are looked up again before
     /// the next message is published.
     pub fn mesh_joined(&self) {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A route's list of peers stays valid until one of its watches changes, and is then rebuilt for the next
-//! message.
+//! message. The watches start only once another node could subscribe to the topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -65,11 +65,13 @@ pub(crate) struct Routes<D> {
     pub(crate) direct_max: OnceLock<usize>,
 }
 
-/// The services with which a route finds and watches overflow pages.
+/// The services with which a route starts its watches.
 struct RouteContext {
     me: NodeId,
     gate: Arc<dyn Gate>,
     watch: Box<StartWatch>,
+    /// See [`PubSub::set_alone`](crate::PubSub::set_alone).
+    is_alone: AtomicBool,
 }
 
 type StartWatch = dyn Fn((Reach, Key)) -> Arc<Watch> + Send + Sync;
@@ -115,7 +117,9 @@ pub(crate) struct TopicRoute {
     /// The directories in which the topic's subscribers are listed.
     reaches: &'static [Reach],
     /// The watches of the topic's keys in each of those directories.
-    watches: Vec<Arc<Watch>>,
+    watches: OnceLock<Vec<Arc<Watch>>>,
+    /// The scope and its generation, if the topic stays in a scope that had no other member when the route was created.
+    lone_scope: Option<(Arc<Scope>, u64)>,
     pages: PageWatches,
     context: Arc<RouteContext>,
     order: Mutex<Order>,
@@ -186,7 +190,7 @@ impl<D: Directory> Routes<D> {
             liveness,
             cache: WatchCache::new(routes_max),
             watches,
-            context: Arc::new(RouteContext { me, gate, watch: Box::new(watch) }),
+            context: Arc::new(RouteContext { me, gate, watch: Box::new(watch), is_alone: false.into() }),
             links: Mutex::default(),
             me,
             link_limits,
@@ -220,6 +224,10 @@ impl<D: Directory> Routes<D> {
     /// Returns the topic's route if it is cached.
     pub(crate) fn known(&self, realm: &Realm, topic: &Name, now: Timestamp) -> Option<Arc<Route>> {
         self.cache.get(&(realm.clone(), topic.clone()), now)
+    }
+
+    pub(crate) fn set_alone(&self, is_alone: bool) {
+        self.context.is_alone.store(is_alone, Ordering::Release);
     }
 
     /// Invalidates the subscriber lists of all topics.
@@ -256,16 +264,16 @@ impl<D: Directory> Routes<D> {
             Some((scope, _)) if scope.realm() == realm => &[Reach::Scope, Reach::Mesh],
             _ => &[Reach::Mesh],
         };
-        let keys = keys::resolved_at(realm, topic);
-        let mut watches = Vec::with_capacity(reaches.len() * keys.len());
-        for reach in reaches {
-            watches.extend(keys.iter().map(|key| (self.context.watch)((*reach, *key))));
-        }
-        TopicRoute {
+        let scope = self.scope.get().filter(|_| reaches == [Reach::Scope]);
+        let lone_scope = scope
+            .map(|(scope, _)| (scope.clone(), scope.generation()))
+            .filter(|(scope, _)| scope.members().iter().all(|member| *member == self.me));
+        let route = TopicRoute {
             realm: realm.clone(),
             topic: topic.clone(),
             reaches,
-            watches,
+            watches: OnceLock::new(),
+            lone_scope,
             pages: PageWatches::default(),
             context: self.context.clone(),
             order: Mutex::new(Order { last_sequence, last_sent_to_all: last_sequence, plan: None }),
@@ -275,7 +283,10 @@ impl<D: Directory> Routes<D> {
             waiters: AtomicUsize::new(0),
             permit: Permit::default(),
             lost: Mutex::default(),
-        }
+        };
+        // Start the lookups, so that they overlap with those of earlier messages.
+        route.watches();
+        route
     }
 
     /// Returns a counter that changes whenever the result of [`subscribers`](Self::subscribers) may change.
@@ -370,11 +381,35 @@ impl<D: Directory> Routes<D> {
 }
 
 impl TopicRoute {
+    /// Returns the watches, and starts them if necessary. There are none while no other node can subscribe.
+    #[inline]
+    fn watches(&self) -> &[Arc<Watch>] {
+        if let Some(watches) = self.watches.get() {
+            return watches;
+        }
+        let is_alone = self.context.is_alone.load(Ordering::Acquire)
+            || self.lone_scope.as_ref().is_some_and(|(scope, generation)| scope.generation() == *generation);
+        if is_alone { &[] } else { self.watches.get_or_init(|| self.start_watches()) }
+    }
+
+    fn start_watches(&self) -> Vec<Arc<Watch>> {
+        let keys = keys::resolved_at(&self.realm, &self.topic);
+        let mut watches = Vec::with_capacity(self.reaches.len() * keys.len());
+        for reach in self.reaches {
+            watches.extend(keys.iter().map(|key| (self.context.watch)((*reach, *key))));
+        }
+        watches
+    }
+
+    fn has_looked_up(&self) -> bool {
+        self.complete.load(Ordering::Acquire) || self.watches().is_empty()
+    }
+
     /// Waits until `deadline` for the subscriber lookups. Returns the number that did not succeed.
     pub(crate) async fn ready(&self, deadline: Instant) -> usize {
         let mut failed = 0;
-        if !self.complete.load(Ordering::Acquire) {
-            let lookups = Lookups::wait(&self.watches, deadline).await;
+        if !self.has_looked_up() {
+            let lookups = Lookups::wait(self.watches(), deadline).await;
             self.complete.store(lookups.is_complete(), Ordering::Release);
             failed += lookups.failed;
         }
@@ -391,8 +426,8 @@ impl TopicRoute {
 
     /// Waits until `deadline` for failed lookups to be retried.
     pub(crate) async fn retried(&self, deadline: Instant) {
-        if !self.complete.load(Ordering::Acquire) {
-            for watch in &self.watches {
+        if !self.has_looked_up() {
+            for watch in self.watches() {
                 let _ = tokio::time::timeout_at(deadline, watch.retried()).await;
             }
         }
@@ -405,7 +440,8 @@ impl TopicRoute {
 
     #[inline]
     fn records_generation(&self) -> u64 {
-        self.watches.iter().map(|watch| watch.generation()).sum()
+        // Starting the watches counts as a change.
+        self.watches().iter().map(|watch| watch.generation() + 1).sum()
     }
 
     /// Returns whether all pages that the records refer to have been looked up.
@@ -423,8 +459,8 @@ impl TopicRoute {
         let RouteContext { me, gate, .. } = &*self.context;
         let realm = &self.realm;
         let mut pages = BTreeSet::new();
-        for (index, found) in self.watches.iter().map(|watch| watch.current()).enumerate() {
-            let reach = self.reaches[index * self.reaches.len() / self.watches.len()];
+        for (index, found) in self.watches().iter().map(|watch| watch.current()).enumerate() {
+            let reach = self.reaches[index * self.reaches.len() / self.watches().len()];
             for record in found.records.iter().filter(|record| record.announcer.id != *me) {
                 let value = gate.unseal(realm, &record.key, &record.value);
                 let Some(interest) = value.and_then(|value| keys::parse(&value)) else { continue };
@@ -456,7 +492,7 @@ impl TopicRoute {
 
     /// Returns whether all lookups have succeeded and no message is still waiting for them.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete.load(Ordering::Acquire) && self.has_current_pages() && !self.has_waiters()
+        self.has_looked_up() && self.has_current_pages() && !self.has_waiters()
     }
 
     /// Returns whether any message is waiting for lookups.
@@ -485,7 +521,7 @@ impl TopicRoute {
 
     /// Returns the current result of each watch.
     pub(crate) fn found(&self) -> impl Iterator<Item = Arc<Found>> {
-        self.watches.iter().cloned().chain(self.pages.watches()).map(|watch| watch.current())
+        self.watches().iter().cloned().chain(self.pages.watches()).map(|watch| watch.current())
     }
 
     fn unnamed(&self) -> usize {

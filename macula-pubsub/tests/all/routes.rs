@@ -386,3 +386,17 @@ fn every_metric_is_registered() {
         assert!(text.contains(metric), "{metric} in {text}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cached_topic_is_looked_up_once_the_node_is_no_longer_alone() {
+    let [anna, bert] = Mesh::new().nodes();
+    anna.set_alone(true);
+    let mut subscription = subscribe(&bert, "door").await;
+    for n in 0..3 {
+        assert_eq!(publish(&anna, "door", n).await.peers, 0);
+    }
+    anna.set_alone(false);
+    assert!(anna.begin_repeated(&realm(), "door", &Bytes::new(), "").is_none());
+    publish(&anna, "door", 3).await;
+    assert_eq!(number(&next(&mut subscription).await), 3);
+}

@@ -262,6 +262,8 @@ impl Core {
             config.pubsub,
         )
         .with_trees(signer, verifier, seed.wrapping_add(2));
+        // A custom directory may find subscribers without a connection.
+        pubsub.set_alone(directory.as_kademlia().is_some() && transport.peers().is_empty());
         pubsub.observe_headers(spans::delivered);
         pubsub.observe_live_copies(durable.live_copy_observer());
         if let Some(member) = &scope {

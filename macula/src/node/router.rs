@@ -58,6 +58,7 @@ impl Inbound<AnyTransport> for Router {
             }
             _ => {}
         }
+        self.pubsub.set_alone(false);
         self.directory.on_peer(&event);
         self.membership.on_peer(&event);
         if let Some(platform) = &self.platform {
