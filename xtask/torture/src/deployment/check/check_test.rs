@@ -164,3 +164,40 @@ fn a_will_may_overtake_only_while_the_gateways_of_its_site_are_apart() {
     assert_eq!(violations(&mut history, &[(partner, Condition::UnsetClock, 10..30)]), [Order]);
     assert_eq!(violations(&mut history, &[(VAN, Condition::UnsetClock, 90..130)]), [Order]);
 }
+
+#[test]
+fn a_resent_message_may_be_late_only_if_its_first_copy_has_expired() {
+    for (resent, is_violation) in [(103, true), (115, false)] {
+        let mut history = history(Role::Backend, SERVER, Topic::Alert);
+        history.messages[0].sent.push(at(resent));
+        history.clients[CONSUMER].deliveries[0].at = at(resent);
+        history.clients[CONSUMER].deliveries.reverse();
+        assert_eq!(violations(&mut history, &[]).contains(&Order), is_violation);
+    }
+}
+
+#[test]
+fn a_value_is_repeated_only_for_a_subscription_that_precedes_the_store() {
+    for (subscribed, expected) in [(103, &[][..]), (150, &[Duplicate])] {
+        let mut history = history(Role::Backend, SERVER, Topic::State);
+        let consumer = &mut history.clients[CONSUMER];
+        let ready = Some(at(subscribed));
+        consumer.connections.push(Connection {
+            ready,
+            has_session: true,
+            ..Connection::opened(at(subscribed))
+        });
+        consumer.deliveries.push(Delivery { at: at(160), ..consumer.deliveries[1].clone() });
+        assert_eq!(violations(&mut history, &[]), expected);
+    }
+}
+
+#[test]
+fn a_retirement_removes_values_only_before_the_replacement_has_them() {
+    let mut history = history(Role::Backend, SERVER, Topic::State);
+    history.retained.insert(SHOP, [].into());
+    for (retired, expected) in [(205, &[][..]), (215, &[Retained])] {
+        history.retirements.insert(0, at(retired));
+        assert_eq!(violations(&mut history, &[(SHOP, Condition::Destroyed, 200..210)]), expected);
+    }
+}

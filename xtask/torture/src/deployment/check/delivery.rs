@@ -205,7 +205,7 @@ fn repetition_excuse(
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some("a value that a new disk has fetched (MQTT.md, Retained values after an outage)");
     }
-    if Topic::RETAINED.contains(&message.topic) && has_lookup_missed(client, delivery, previous) {
+    if Topic::RETAINED.contains(&message.topic) && has_lookup_missed(history, client, delivery, previous) {
         return Some(
             "a value that a later subscription did not find (MQTT.md, Retained values after an outage)",
         );
@@ -217,9 +217,17 @@ fn repetition_excuse(
         .then_some("a stored will (MQTT.md, Wills and takeover)")
 }
 
-/// Returns whether a client has subscribed since about `previous`, and has not got the message as a retained value.
-fn has_lookup_missed(client: &ClientRecord, delivery: &Delivery, previous: Duration) -> bool {
+/// Returns whether a client has subscribed after getting a message at `previous`, but before the store had its value.
+fn has_lookup_missed(
+    history: &History,
+    client: &ClientRecord,
+    delivery: &Delivery,
+    previous: Duration,
+) -> bool {
+    let stored =
+        history.synced_at(history.origin(&history.messages[delivery.message]), client.host, previous);
     let connection = client.connections.iter().rfind(|it| it.period.start <= delivery.at);
+    let connection = connection.filter(|it| it.period.start <= stored);
     connection.filter(|it| client.role.uses_mqtt() && it.ready >= Some(previous)).is_some_and(|connection| {
         let mut replays =
             client.deliveries.iter().filter(|it| it.is_replay && connection.period.contains(&it.at));
@@ -267,13 +275,16 @@ fn check_order(
         return;
     }
     let message = &history.messages[delivery.message];
+    let may_have_expired = message.topic.expires()
+        && (delivery.at > message.sent[0] + LIFETIME - PROCESSING_TIME
+            || history.is_age_unknown(client, message, delivery.at));
     if history.messages[*newest].is_will && message.sent.len() > 1 {
         // The client has resent it on its next connection.
     } else if history.messages[*newest].is_will
         && history.is_apart_from_partner(history.origin(message), message.sent[0])
     {
         findings.excuse("a will from a gateway that could not reach the client's (DELIVERY.md, Order)");
-    } else if message.topic.expires() && message.sent.last() > history.messages[*newest].sent.first() {
+    } else if may_have_expired && message.sent.last() > history.messages[*newest].sent.first() {
         findings.excuse("a resent message whose first copy had expired (DELIVERY.md, Order)");
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (DELIVERY.md, Parked backlogs)");

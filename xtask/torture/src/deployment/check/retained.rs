@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use super::delivery::is_will_stored;
+use super::timeline::{RECONNECT_TIME, TRANSFER_TIME};
 use super::{Findings, Violation};
 use crate::deployment::history::{
-    CLOUD, Condition, Ending, History, HostIndex, Message, MessageIndex, SERVER, SiteIndex, Topic,
+    CLOUD, Condition, Disturbance, Ending, History, HostIndex, Message, MessageIndex, SERVER, SiteIndex,
+    Topic,
 };
-
-/// Time in which a replica syncs a value that it has received.
-const SYNC_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let history = findings.history;
@@ -79,30 +78,31 @@ fn is_safe(history: &History, message: &Message) -> bool {
     let has_copy =
         |host: &usize| history.places[*host].site == message.site || (*host == SERVER && is_on_server);
     (0..history.places.len()).filter(has_copy).any(|host| {
-        let synced = synced_at(history, origin, host, acknowledged);
+        let synced = history.synced_at(origin, host, acknowledged);
         synced < lost && lost_at(host, synced).is_none()
     })
-}
-
-/// Returns the time by which a replica has synced a value that `origin` had at `since`. After an earlier crash, it needs
-/// the value again.
-fn synced_at(history: &History, origin: HostIndex, replica: HostIndex, since: Duration) -> Duration {
-    let synced = history.transferred(origin, replica, since).saturating_add(SYNC_TIME);
-    let mut disturbances = history.during(replica, since..synced);
-    match disturbances.find(|it| it.condition == Condition::Crashed && it.period.start > since) {
-        Some(crash) => synced_at(history, origin, replica, crash.period.end),
-        None => synced,
-    }
 }
 
 /// Returns whether a board that was destroyed after `since` was retired before a replacement had its values (SCOPES.md,
 /// Retained values).
 fn was_retired_first(history: &History, host: HostIndex, since: Duration) -> bool {
     history.disturbances.iter().enumerate().any(|(index, it)| {
-        let fetched = history.transferred(SERVER, host, it.period.end);
         it.host == host
             && it.condition == Condition::Destroyed
             && it.period.start >= since
-            && history.retirements.get(&index).is_none_or(|retired| *retired < fetched)
+            && history.retirements.get(&index).is_none_or(|retired| *retired < fetched_at(history, it))
     })
+}
+
+/// Returns the time by which the replacement of a `destroyed` board has the server's values.
+fn fetched_at(history: &History, destroyed: &Disturbance) -> Duration {
+    let Disturbance { host, period, .. } = destroyed;
+    let reconnected = history.transferred(SERVER, *host, period.end);
+    let around = period.end.saturating_sub(RECONNECT_TIME)..reconnected;
+    let mut faults = history.during(SERVER, around.clone()).chain(history.during(*host, around));
+    // A board that has just enrolled is connected, unless another fault intervenes.
+    match faults.all(|it| std::ptr::eq(it, destroyed) || it.condition == Condition::Enrolling) {
+        true => period.end.saturating_add(TRANSFER_TIME),
+        false => reconnected,
+    }
 }

@@ -11,10 +11,13 @@ use crate::deployment::history::{
 pub(super) const TRANSFER_TIME: Duration = Duration::from_secs(3);
 
 /// Time in which nodes reconnect after an outage.
-const RECONNECT_TIME: Duration = Duration::from_secs(40);
+pub(super) const RECONNECT_TIME: Duration = Duration::from_secs(40);
 
 /// Time within which a node repeats its failed writes.
 const DISK_RETRY_TIME: Duration = Duration::from_secs(6);
+
+/// Time in which a replica syncs a value that it has received.
+const SYNC_TIME: Duration = Duration::from_secs(15);
 
 impl History {
     pub(super) fn origin(&self, message: &Message) -> HostIndex {
@@ -106,6 +109,17 @@ impl History {
         match self.disturbances.iter().filter_map(blocked_until).max() {
             Some(until) if until > since => self.transferred(from, to, until),
             _ => done,
+        }
+    }
+
+    /// Returns the time by which a replica has synced a value that `origin` had at `since`. After an earlier crash, it needs
+    /// the value again.
+    pub(super) fn synced_at(&self, origin: HostIndex, replica: HostIndex, since: Duration) -> Duration {
+        let synced = self.transferred(origin, replica, since).saturating_add(SYNC_TIME);
+        let mut disturbances = self.during(replica, since..synced);
+        match disturbances.find(|it| it.condition == Condition::Crashed && it.period.start > since) {
+            Some(crash) => self.synced_at(origin, replica, crash.period.end),
+            None => synced,
         }
     }
 
