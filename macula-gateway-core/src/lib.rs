@@ -18,12 +18,10 @@ pub mod hub;
 pub mod statistics;
 pub mod websocket;
 
-#[cfg(feature = "testing")]
-pub use macula_gateway_clients::fuzzing::Decoders as UserDecoders;
 pub use macula_gateway_clients::{
     GatewayError, UsersError, UsersFile, client, client_log, clock, connection, error, hash, message,
     metrics, namespace, offers, properties, publish, quota, state_usage, users,
 };
 pub use macula_gateway_sessions::{bugs, delivery, exchanges, lazy_box, protocol, session};
 #[cfg(feature = "testing")]
-pub use macula_gateway_sessions::{drops, fuzzing::Decoders as SessionDecoders};
+pub use macula_gateway_sessions::{drops, fuzzing};

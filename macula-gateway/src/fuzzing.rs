@@ -1,6 +1,6 @@
 //! Fuzzing entry points for private decoders.
 
-pub use macula_gateway_core::{SessionDecoders, UserDecoders};
+pub use macula_gateway_core::fuzzing::Decoders as CoreDecoders;
 pub use macula_links::fuzzing::Decoders as LinkDecoders;
 
 /// Namespace for the fuzz targets, which are defined in the `fuzzing` module next to each decoder.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderValue, Request};
-use macula_gateway::fuzzing::{Decoders, LinkDecoders, SessionDecoders};
+use macula_gateway::fuzzing::{CoreDecoders, Decoders, LinkDecoders};
 use macula_http::state::{ChangeState, StateLocation};
 use macula_http::{JSON, Payload, Received, headers};
 
@@ -50,7 +50,7 @@ pub(crate) const TARGETS: &[Target] = &[
                 .to_vec(),
         ]
     }),
-    Target::new("session-notes", SessionDecoders::session_request, || {
+    Target::new("session-notes", CoreDecoders::session_request, || {
         texts(&[
             &format!(r#"{{"Notes":[{{"Session":{SESSION}}}]}}"#),
             r#"{"Notes":[{"Seen":{"of":{"user":"a","id":"b"},"packet":1,"may_come_again":true}}]}"#,
@@ -59,7 +59,7 @@ pub(crate) const TARGETS: &[Target] = &[
             r#"{"Homes":[[{"user":"a","id":"b"},1]]}"#,
         ])
     }),
-    Target::new("session-snapshots", SessionDecoders::session_snapshot, snapshots),
+    Target::new("session-snapshots", CoreDecoders::session_snapshot, snapshots),
 ];
 
 const SESSION: &str = r#"{"user":"a","id":"b","expires_after_secs":1,"subscriptions":[{"pattern":"c.#","quality":1}],

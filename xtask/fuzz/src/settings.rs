@@ -5,7 +5,7 @@ use macula::bootstrap::Seed;
 use macula::config::{Config, KEYS, RawConfig, Tag, Value, decoded};
 use macula::pubsub::Pattern;
 use macula::{Name, Realm};
-use macula_gateway::fuzzing::{LinkDecoders, UserDecoders};
+use macula_gateway::fuzzing::{CoreDecoders, LinkDecoders};
 use macula_proto::spelling::push_level;
 
 use crate::Target;
@@ -37,12 +37,12 @@ pub(crate) const TARGETS: &[Target] = &[
     ),
     Target::new(
         "users-file",
-        |input| as_text(input, UserDecoders::users_file),
+        |input| as_text(input, CoreDecoders::users_file),
         || texts(&[&format!("# users\nanna:$7$101$c2FsdA==${0}==\nbo:$6$c2FsdA==${0}==", "A".repeat(86))]),
     ),
     Target::new(
         "password-hashes",
-        |input| as_text(input, UserDecoders::password_hash),
+        |input| as_text(input, CoreDecoders::password_hash),
         || {
             let hash = "A".repeat(86);
             texts(&[
