@@ -341,6 +341,10 @@ impl Host {
             }
             if disconnects && state.is_persistent() && state.subscriptions.has_durable() {
                 state.missed_message();
+                if state.ownership.is_owner() && state.ownership.has_replicas() {
+                    // The client's next connection then fetches the messages from the replicas.
+                    state.ownership.set_partial(true);
+                }
             }
         }
     }

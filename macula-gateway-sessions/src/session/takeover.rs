@@ -135,7 +135,9 @@ impl Sessions {
             state.drop_unowed(owner);
         }
         let mut shortfall = state.queue.remember().take_shortfall();
-        let has_dropped = !shortfall.is_empty();
+        // The replicas may have the messages that this gateway has lost in a restore.
+        let has_gap = state.losses.missed > 0 && !state.ownership.is_copy() && !found.is_empty();
+        let has_dropped = has_gap || !shortfall.is_empty();
         let copies: Vec<FoundCopy> =
             found.iter().map(|(gateway, snapshot)| describe(*gateway, snapshot)).collect();
         let mut plan = HandoverPlan::new(OwnCopy { followed, is_complete, has_dropped }, &copies);
@@ -155,8 +157,12 @@ impl Sessions {
             has_dropped,
             changes,
         );
+        let lacks_nothing = is_at_home && !has_gap;
+        if has_gap {
+            state.spill_queue_after(&[]);
+        }
         if !changes.are_new {
-            plan.skip_known_holders(is_at_home);
+            plan.skip_known_holders(lacks_nothing);
         }
         if plan.has_spill {
             state.pending.transfers.await_spills(&plan.holders);
@@ -168,7 +174,7 @@ impl Sessions {
             will.delay = will.delay.max(ATTACH_TIMEOUT);
         }
         self.own_without_client(session, &mut state);
-        let shortfall = if is_at_home { Shortfall::default() } else { shortfall };
+        let shortfall = if lacks_nothing { Shortfall::default() } else { shortfall };
         Some((plan, shortfall))
     }
 
