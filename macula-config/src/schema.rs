@@ -689,6 +689,10 @@ schema! {
         /// Maximum total number of subscriptions across all clients. Further subscriptions are refused.
         subscriptions_max: usize = count(1, 100_000_000, "subscriptions"), Some("500000"), Change::Live;
 
+        /// Whether to announce thousands of filters with a common prefix as one. A gateway in a mesh needs this
+        /// beyond about 20,000 dissimilar filters. Other nodes then send it all messages with that prefix.
+        merge_filters: bool = Kind::Flag, Some("false"), Change::Live;
+
         /// Percentage of the connections, persistent sessions, subscriptions and queue memory not taken by
         /// other users that a single user may take. Lower it if users do not trust each other. At 100, one
         /// user can exhaust these resources.

@@ -336,7 +336,8 @@ impl Router {
             let membership = self.groups.join(group, &session, subscription).await?;
             return Ok(Interest::Group { _membership: membership });
         }
-        let wider = self.similar.lock().wider(&subscription.pattern);
+        let by_prefix = self.node.operator().config().gateway.merge_filters;
+        let wider = self.similar.lock().wider(&subscription.pattern, by_prefix);
         let interest = match wider.filter(|wider| self.check_whole(wider).is_ok()) {
             // Fall back to the exact pattern if this fails.
             Some(wider) => match self.subscribe_feed(&wider).await {

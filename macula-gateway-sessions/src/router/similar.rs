@@ -2,7 +2,7 @@
 //!
 //! Thousands of devices may subscribe like this, and each mesh subscription costs memory on several nodes.
 //! Above a threshold, the gateway subscribes to `devices.*.set` instead and drops the messages that no client
-//! wants. Above a higher one, any patterns with a common prefix become `devices.#`.
+//! wants. With `gateway.merge_filters`, above a higher one, any patterns with a common prefix become `devices.#`.
 
 use std::collections::HashMap;
 
@@ -23,12 +23,12 @@ pub(super) struct SimilarPatterns(HashMap<Box<str>, usize>);
 
 impl SimilarPatterns {
     /// Returns a wildcard pattern to use instead of `pattern` if there are too many similar ones.
-    pub(super) fn wider(&self, pattern: &Pattern) -> Option<Pattern> {
+    pub(super) fn wider(&self, pattern: &Pattern, by_prefix: bool) -> Option<Pattern> {
         let is_common = |shape: &String| {
             let count_max = if shape.ends_with('#') { PER_PREFIX_MAX } else { SIMILAR_MAX };
             self.0.get(shape.as_str()).is_some_and(|count| *count >= count_max)
         };
-        shapes(pattern).find(is_common)?.parse().ok()
+        shapes(pattern).filter(|shape| by_prefix || !shape.ends_with('#')).find(is_common)?.parse().ok()
     }
 
     /// Counts a pattern that is subscribed individually.
@@ -73,13 +73,14 @@ mod tests {
     #[test]
     fn many_patterns_are_covered_by_their_longest_common_prefix() {
         let mut similar = SimilarPatterns::default();
-        let wider = |similar: &SimilarPatterns, pattern: &str| similar.wider(&pattern.parse().unwrap());
+        let wider = |similar: &SimilarPatterns, pattern: &str| similar.wider(&pattern.parse().unwrap(), true);
         for n in 0..PER_PREFIX_MAX {
             assert_eq!(wider(&similar, "plant.cmd.x.#"), None);
             similar.add(&format!("plant.cmd.{n}.#").parse().unwrap());
         }
         assert_eq!(wider(&similar, "plant.cmd.x.#").unwrap().as_str(), "plant.cmd.#");
         assert_eq!(wider(&similar, "office.cmd.x.#"), None);
+        assert_eq!(similar.wider(&"plant.cmd.x.#".parse().unwrap(), false), None);
     }
 
     #[test]
@@ -87,12 +88,12 @@ mod tests {
         let mut similar = SimilarPatterns::default();
         let device = |n: usize| format!("devices.{n}.set").parse::<Pattern>().unwrap();
         (0..SIMILAR_MAX - 1).for_each(|n| similar.add(&device(n)));
-        assert_eq!(similar.wider(&device(1_000)), None);
+        assert_eq!(similar.wider(&device(1_000), false), None);
         similar.add(&device(SIMILAR_MAX));
-        assert_eq!(similar.wider(&device(1_000)).unwrap().as_str(), "devices.*.set");
-        assert_eq!(similar.wider(&"devices.1.get".parse().unwrap()), None);
-        assert_eq!(similar.wider(&"devices.*.set".parse().unwrap()), None);
+        assert_eq!(similar.wider(&device(1_000), false).unwrap().as_str(), "devices.*.set");
+        assert_eq!(similar.wider(&"devices.1.get".parse().unwrap(), false), None);
+        assert_eq!(similar.wider(&"devices.*.set".parse().unwrap(), false), None);
         similar.remove(&device(1));
-        assert_eq!(similar.wider(&device(1_000)), None);
+        assert_eq!(similar.wider(&device(1_000), false), None);
     }
 }
