@@ -3045,6 +3045,12 @@ pub struct DurableOpen {
     /// `owner_version + 1` of the receiver's latest ADOPT that the publisher has applied
     #[prost(uint64, tag = "5")]
     pub adoption: u64,
+    /// the publisher's current run, if that has queued an entry; zero with a predecessor
+    #[prost(fixed64, tag = "6")]
+    pub run: u64,
+    /// the ordinal before that run's first entry, which a restore may have set back
+    #[prost(uint64, tag = "7")]
+    pub run_ordinal: u64,
 }
 /// DURABLE_BATCH. A batch is a sequence of length-delimited DurableEntry messages, of at most 17 MiB.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -19,7 +19,7 @@ use crate::access::ReadRights;
 use crate::live_copies::StreamCopies;
 use crate::message::{Content, reduce_lifetime};
 use crate::service::Shared;
-use crate::store::{Ledger, Origin, ReaderId, Tally, hash_id};
+use crate::store::{Ledger, Origin, Reader, ReaderId, Tally, hash_id};
 use crate::{DropReason, unclaimed};
 
 pub(super) struct Receiver<'a> {
@@ -320,8 +320,7 @@ impl<'a> Receiver<'a> {
                 metrics.duplicates.inc_by(u64::from(counts));
                 continue;
             }
-            let expected =
-                reader.ordinal_before(&origin).max(self.open.ordinal).saturating_add(u64::from(counts));
+            let expected = self.ordinal_before(reader, &origin).saturating_add(u64::from(counts));
             let gap = origin.ordinal.saturating_sub(expected);
             let mut id_hash = None;
             let mut is_stored = false;
@@ -365,6 +364,14 @@ impl<'a> Receiver<'a> {
         drop(ledger);
         store.wake_writer();
         Ok(true)
+    }
+
+    /// Returns the ordinal that precedes an entry unless there is a gap.
+    fn ordinal_before(&self, reader: &Reader, origin: &Origin) -> u64 {
+        let last = reader.ordinal_before(origin).max(self.open.ordinal);
+        // A publisher that has gone back in time uses ordinals again.
+        let starts_run = origin.run == self.open.run && !reader.has_run(origin);
+        if starts_run { last.min(self.open.run_ordinal) } else { last }
     }
 
     fn update_patterns(&self) {

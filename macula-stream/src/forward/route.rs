@@ -87,6 +87,9 @@ impl Route {
         if destination.is_closed {
             open.predecessor = destination.subscription;
             open.ordinal = progress.cursor.ordinal;
+        } else if let Some(ordinal) = ledger.run_ordinals.get(&id) {
+            open.run = ledger.run();
+            open.run_ordinal = *ordinal;
         }
         let inherited: Vec<Source> =
             destination.inherited.iter().filter_map(|id| Source::of(ledger, *id)).collect();

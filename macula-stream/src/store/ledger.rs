@@ -1,6 +1,6 @@
 //! The queues in the log, as a state machine without I/O: admission, acknowledgement and dropping.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::Arc;
 
@@ -64,6 +64,8 @@ pub(crate) struct Ledger {
     pub(super) changed: BTreeSet<ReaderId>,
     /// Readers whose node took longer than [`PROMPT`](super::PROMPT) for its last acknowledgement.
     pub(crate) slow: BTreeSet<ReaderId>,
+    /// Each reader's ordinal before its first entry of this run.
+    pub(crate) run_ordinals: BTreeMap<ReaderId, u64>,
     /// Peers that were restored from a backup, until their gaps have been [reported](Self::report_gaps).
     pub(crate) restored_peers: BTreeSet<NodeId>,
     pub(super) wants_sync: bool,
@@ -112,6 +114,7 @@ impl Ledger {
             run,
             changed: BTreeSet::new(),
             slow: BTreeSet::new(),
+            run_ordinals: BTreeMap::new(),
             restored_peers: BTreeSet::new(),
             wants_sync: false,
             ticks_until_sync: None,
@@ -217,6 +220,7 @@ impl Ledger {
     pub(crate) fn remove_reader(&mut self, id: ReaderId, reason: DropReason) {
         self.drop_all(id, reason);
         self.slow.remove(&id);
+        self.run_ordinals.remove(&id);
         self.log(&Change::Removed(id));
     }
 
@@ -391,6 +395,10 @@ impl Ledger {
         let entry = Arc::new(entry);
         self.buffer.push_entry(entry.clone());
         for tag in &entry.tags {
+            if entry.run == self.run {
+                let before = tag.offset.ordinal.saturating_sub(entry.has_message().into());
+                self.run_ordinals.entry(tag.reader).or_insert(before);
+            }
             self.wants_sync |=
                 entry.origin.is_some() || self.state.readers[&tag.reader].destination.awaits_sync();
             self.shrink_backlog(tag.reader);

@@ -251,6 +251,11 @@ impl Reader {
         })
     }
 
+    /// Returns whether this reader has received any entry of the run of `origin`.
+    pub(crate) fn has_run(&self, origin: &Origin) -> bool {
+        self.has_received(&Origin { sequence: 0, ..origin.clone() })
+    }
+
     /// Returns how many of the messages in a tally that a peer has kept are unknown to this reader.
     pub(crate) fn shortfall(&self, kept: Tally) -> u64 {
         let known = self.tally(kept.run).messages;

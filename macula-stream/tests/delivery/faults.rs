@@ -281,3 +281,25 @@ async fn acknowledged_messages_arrive_once_and_in_order_under_all_faults() {
         "the faults had little effect: {duplicates} resent, {queued} queued"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gap_includes_the_ordinals_that_a_restored_publisher_has_used_again() {
+    let mut mesh = Mesh::new(1);
+    drop(subscribe(&mesh.start(1), "archive", "#").await);
+    mesh.start(2);
+    mesh.connect(1, 2).await;
+    for (node, text) in [(2, "kept"), (1, "lost")] {
+        sleep(Duration::from_secs(5)).await;
+        let backup = mesh.disks[&node].after_power_cut(&mut mesh.rng);
+        assert_eq!(publish(mesh.node(2), "meter", text).await.unwrap(), [Placement::Destination]);
+        mesh.cut_power(node).await;
+        mesh.disks.insert(node, backup);
+        mesh.start(node);
+        mesh.connect(node, 3 - node).await;
+    }
+    publish(mesh.node(2), "meter", "new").await.unwrap();
+    let mut archive = subscribe(mesh.node(1), "archive", "#").await;
+    for expected in ["kept", "gap of 1", "new"] {
+        assert_eq!(next(&mut archive).await, expected);
+    }
+}
