@@ -1,7 +1,8 @@
 //! Sends connected MQTT clients the retained values and clearing messages that they missed during an outage.
 //!
 //! They are sent as live messages: MQTT reserves the retain flag for new subscriptions, and clients may ignore it
-//! otherwise.
+//! otherwise. The exception is a value that a persistent subscription's lookup has missed. Its message may still be in a
+//! backlog, and must not seem to have been published twice.
 //!
 //! When any member returns, the gateway compares the stored values and tombstones with those that its
 //! subscribers have. It reads the store instead of observing repairs, because it may not be a replica.
@@ -25,6 +26,15 @@ const LIVE_MESSAGE_DELAY: Duration = Duration::from_secs(3);
 
 /// Maximum number of topics that are read concurrently.
 const READS_MAX: usize = 8;
+
+/// The MQTT clients that lack a topic's value.
+#[derive(Default)]
+struct Lacking {
+    /// Those that have missed its message.
+    message: Vec<Recipient>,
+    /// Those whose lookups have missed it.
+    lookup: Vec<Recipient>,
+}
 
 impl Router {
     /// Compares the store with the subscribers' values, and sends the differences. Returns `false` if a failed lookup
@@ -54,7 +64,8 @@ impl Router {
                     RetainedEntry::Deferred(value) => Some(value.without_payload()),
                     RetainedEntry::Cleared(_) => None,
                 };
-                if !self.lacking(&self.known_values.lock(), &topic, value.as_ref(), since).is_empty() {
+                let lacking = self.lacking(&self.known_values.lock(), &topic, value.as_ref(), since);
+                if !lacking.message.is_empty() || !lacking.lookup.is_empty() {
                     stale.insert(topic);
                 }
                 consume_budget().await;
@@ -99,14 +110,18 @@ impl Router {
         if !known_values.observe(&topic, entry) || known_values.has_changed_since(&topic, compared_at) {
             return;
         }
-        let recipients = self.lacking(&known_values, &topic, value.as_ref(), since);
-        for recipient in &recipients {
+        let lacking = self.lacking(&known_values, &topic, value.as_ref(), since);
+        for recipient in lacking.message.iter().chain(&lacking.lookup) {
             let subscribers = if recipient.is_durable() { Subscribers::Durable } else { Subscribers::Live };
             known_values.delivered(&topic, value.as_ref(), subscribers);
         }
-        match value {
-            Some(value) => super::queue(&value, None, recipients.iter()),
-            None => self.queue_clearing(topic, &recipients),
+        let Some(value) = value else { return self.queue_clearing(topic, &lacking.message) };
+        super::queue(&value, None, lacking.message.iter());
+        for recipient in &lacking.lookup {
+            let (routed, qos) = Routed::received(&value);
+            let mut incoming = recipient.incoming(&Arc::new(routed), qos, &value);
+            incoming.retain = true;
+            recipient.session.push(recipient, incoming, &value);
         }
     }
 
@@ -117,21 +132,30 @@ impl Router {
         topic: &Name,
         value: Option<&Message>,
         since: Option<Instant>,
-    ) -> Vec<Recipient> {
+    ) -> Lacking {
         let patterns = self.audiences.lock().patterns(topic);
         let may_be_own = value.is_some_and(|value| value.publisher == self.node.node_id());
         let is_scoped = self.node.operator().scope().is_some();
-        let is_lacking = |recipient: &&Recipient| {
-            let Some(looked_up_at) = recipient.session.last_lookup(&patterns) else { return false };
-            let was_missed =
-                || is_scoped && value.is_some_and(|value| known_values.was_missed(value, looked_up_at));
-            !(recipient.no_local && may_be_own)
-                && Some(looked_up_at) >= since
-                && (known_values.is_lacking(topic, value, recipient.is_durable(), looked_up_at)
-                    || recipient.is_durable() && was_missed())
-                && recipient.session.may_read(topic)
-        };
-        self.audience(topic).iter().filter(is_lacking).cloned().collect()
+        let mut lacking = Lacking::default();
+        for recipient in self.audience(topic).iter().filter(|it| !(it.no_local && may_be_own)) {
+            let looked_up_at = recipient.session.last_lookup(&patterns).filter(|at| Some(*at) >= since);
+            let Some(looked_up_at) = looked_up_at else { continue };
+            let is_durable = recipient.is_durable();
+            let list = if known_values.is_lacking(topic, value, is_durable, looked_up_at) {
+                &mut lacking.message
+            } else if is_scoped
+                && is_durable
+                && value.is_some_and(|it| known_values.was_missed(it, looked_up_at))
+            {
+                &mut lacking.lookup
+            } else {
+                continue;
+            };
+            if recipient.session.may_read(topic) {
+                list.push(recipient.clone());
+            }
+        }
+        lacking
     }
 
     fn queue_clearing(&self, topic: Name, recipients: &[Recipient]) {
