@@ -26,6 +26,8 @@ use crate::users::Rights;
 /// How long a QoS 1 or 2 publish waits for subscribers to acknowledge.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
+const WILL_ID_PREFIX: &str = "will-";
+
 /// The session from which a message comes.
 pub trait Publisher: Send + Sync {
     /// Records a message that the session publishes, if a `no_local` subscription has to filter it out.
@@ -91,8 +93,14 @@ pub struct Will {
 impl Will {
     /// Assigns a unique id, so that the will is delivered once even if several gateways publish it.
     pub fn named(mut self) -> Self {
-        self.message.payload = self.message.payload.id(&format!("will-{:x}", rand::random::<u128>()));
+        self.message.payload =
+            self.message.payload.id(&format!("{WILL_ID_PREFIX}{:x}", rand::random::<u128>()));
         self
+    }
+
+    /// Returns whether a message id is that of a [will](Self::named).
+    pub fn is_id(id: &[u8]) -> bool {
+        id.starts_with(WILL_ID_PREFIX.as_bytes())
     }
 }
 

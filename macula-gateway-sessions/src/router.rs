@@ -102,6 +102,8 @@ pub(crate) struct Router {
     pub(crate) known_values: Mutex<KnownValues>,
     /// Set when another gateway reports messages that this one has missed.
     pub(crate) has_missed: AtomicBool,
+    /// Set when another gateway reports that it has published the will of a client of this one.
+    pub(crate) has_wrong_will: AtomicBool,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
     legacy_series: Mutex<TopicSeries>,
@@ -137,6 +139,7 @@ impl Router {
             look_ups: LookUps::default(),
             known_values: Mutex::new(KnownValues::new()),
             has_missed: AtomicBool::new(false),
+            has_wrong_will: AtomicBool::new(false),
             cursors: Mutex::default(),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use macula::membership::MemberState;
 use macula::pubsub::{MESSAGE_ID, Pattern, RetainedEntry};
 use macula::{Member, NodeId};
-use macula_gateway_clients::publish::Outgoing;
+use macula_gateway_clients::publish::{Outgoing, Will};
 use tokio::time::{Instant, sleep};
 
 use super::Session;
@@ -34,7 +34,7 @@ const POSTPONED_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Upper bound on what ordinary changes and refutations add to an incarnation between two checks.
 const INCARNATION_STEP_MAX: u64 = 1_000;
 
-/// Time after this node has refuted a suspicion by which the wills that other gateways have published are in the store.
+/// Time after an outage by which the wills that other gateways have published are in the store.
 const WILL_CHECK_DELAY: Duration = Duration::from_secs(60);
 
 /// The tag of the members that have a scope.
@@ -102,6 +102,9 @@ impl Host {
                 due = Some(Instant::now());
                 delay = POLL_INTERVAL;
             }
+            if router.has_wrong_will.swap(false, Relaxed) {
+                will_check = Some(Instant::now() + WILL_CHECK_DELAY);
+            }
             if will_check.take_if(|due| *due <= Instant::now()).is_some() {
                 self.correct_statuses().await;
             }
@@ -139,7 +142,12 @@ impl Host {
             let Some(RetainedEntry::Value(value)) = stored.by_topic.get(&topic) else { continue };
             let mut state = session.state.lock();
             // Each connection's will has an id of its own.
-            if state.status_will().is_some_and(|will| will.payload.headers.get(MESSAGE_ID) == value.id()) {
+            let is_current = |will: &Outgoing| will.payload.headers.get(MESSAGE_ID) == value.id();
+            // That of an earlier connection outranks the announcement if the other gateway's clock was ahead.
+            let is_earlier = value.id().is_some_and(|id| Will::is_id(id))
+                && value.publisher != self.node().node_id()
+                && state.presence.elapsed() >= WILL_CHECK_DELAY / 2;
+            if state.status_will().is_some_and(|will| is_earlier || is_current(will)) {
                 state.force_reconnect();
             }
         }

@@ -297,6 +297,7 @@ fn apply_wills(sessions: &Sessions, sender: &Gateway, wills: &Excerpt<u64>, peri
             sessions.on_will_published(&session, age_ms);
         }
         if is_affected {
+            sessions.router().has_wrong_will.store(true, Relaxed);
             session.state.lock().force_reconnect();
         }
     }
