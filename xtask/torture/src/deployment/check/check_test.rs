@@ -177,6 +177,22 @@ fn a_resent_message_may_be_late_only_if_its_first_copy_has_expired() {
 }
 
 #[test]
+fn a_value_is_repeated_only_for_a_subscription_that_precedes_the_store() {
+    for (subscribed, expected) in [(103, &[][..]), (150, &[Duplicate])] {
+        let mut history = history(Role::Backend, SERVER, Topic::State);
+        let consumer = &mut history.clients[CONSUMER];
+        let ready = Some(at(subscribed));
+        consumer.connections.push(Connection {
+            ready,
+            has_session: true,
+            ..Connection::opened(at(subscribed))
+        });
+        consumer.deliveries.push(Delivery { at: at(160), ..consumer.deliveries[1].clone() });
+        assert_eq!(violations(&mut history, &[]), expected);
+    }
+}
+
+#[test]
 fn a_retirement_removes_values_only_before_the_replacement_has_them() {
     let mut history = history(Role::Backend, SERVER, Topic::State);
     history.retained.insert(SHOP, [].into());

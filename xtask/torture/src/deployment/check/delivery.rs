@@ -205,11 +205,34 @@ fn repetition_excuse(
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some("a value that a new disk has fetched (MQTT.md, Retained values after an outage)");
     }
+    if Topic::RETAINED.contains(&message.topic) && has_lookup_missed(history, client, delivery, previous) {
+        return Some(
+            "a value that a later subscription did not find (MQTT.md, Retained values after an outage)",
+        );
+    }
     if is_repeated {
         return Some("a gateway that lost its acknowledgements (GATEWAY.md, Disk writes)");
     }
     (message.is_will && is_will_stored(history, message))
         .then_some("a stored will (MQTT.md, Wills and takeover)")
+}
+
+/// Returns whether a client has subscribed after getting a message at `previous`, but before the store had its value.
+fn has_lookup_missed(
+    history: &History,
+    client: &ClientRecord,
+    delivery: &Delivery,
+    previous: Duration,
+) -> bool {
+    let stored =
+        history.synced_at(history.origin(&history.messages[delivery.message]), client.host, previous);
+    let connection = client.connections.iter().rfind(|it| it.period.start <= delivery.at);
+    let connection = connection.filter(|it| it.period.start <= stored);
+    connection.filter(|it| client.role.uses_mqtt() && it.ready >= Some(previous)).is_some_and(|connection| {
+        let mut replays =
+            client.deliveries.iter().filter(|it| it.is_replay && connection.period.contains(&it.at));
+        replays.all(|it| it.message != delivery.message)
+    })
 }
 
 /// Returns whether a will may have been on the disk from which its gateway started, or at a gateway that was out of reach.
