@@ -228,10 +228,13 @@ impl Timeline {
         if run == self.current.run {
             return Duration::from_millis(timer.0.saturating_sub(then.0));
         }
-        let then = self.date(run, then, Recipient::Local).at.0;
-        let now = self.now(timer).at.0;
-        let is_comparable = (then >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN);
-        Duration::from_millis(if is_comparable { now.saturating_sub(then) } else { 0 })
+        let between = |then: u64, now: u64| match (then >= PLAUSIBLE_MIN) == (now >= PLAUSIBLE_MIN) {
+            true => now.checked_sub(then),
+            false => Some(0),
+        };
+        let by_date = between(self.date(run, then, Recipient::Local).at.0, self.now(timer).at.0);
+        // A date in the future may have come from a peer. Each run's timer starts at this node's own clock.
+        Duration::from_millis(by_date.or_else(|| between(then.0, timer.0)).unwrap_or(0))
     }
 
     /// Returns whether this run has been stored.
@@ -374,6 +377,16 @@ mod tests {
             meet(&mut timeline, NOW, theirs);
             assert_eq!(timeline.reference(UnixMillis(NOW)), reference);
         }
+    }
+
+    #[test]
+    fn an_entry_ages_across_a_restart_although_a_peer_has_dated_it_ahead() {
+        let mut first = start(NOW, Unknown);
+        meet(&mut first, NOW, NOW + HOUR);
+        let stored = first.take_change(UnixMillis(NOW), || true).unwrap();
+        let later = NOW + 20_000;
+        let second = Timeline::new(&stored, 2, reading(later, later), Unknown);
+        assert_eq!(second.elapsed(1, UnixMillis(NOW), UnixMillis(later)), Duration::from_secs(20));
     }
 
     #[test]
