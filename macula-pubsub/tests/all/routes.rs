@@ -398,5 +398,5 @@ async fn a_cached_topic_is_looked_up_once_the_node_is_no_longer_alone() {
     anna.set_alone(false);
     assert!(anna.begin_repeated(&realm(), "door", &Bytes::new(), "").is_none());
     publish(&anna, "door", 3).await;
-    assert_eq!(number(&next(&mut subscription).await), 3);
+    assert_eq!(number(&mut subscription).await, 3);
 }
