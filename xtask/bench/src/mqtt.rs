@@ -1,8 +1,8 @@
 //! Compares the MQTT gateway with other brokers, using the same clients and load.
 //!
 //! ```text
-//!   mqtt ──► broker   Macula, mosquitto and RabbitMQ as local processes
-//!     ├────► flow     one publisher, many subscribers ──┐
+//!   mqtt ──► broker   Macula and its peers as local processes
+//!     ├────► flow     publishers and subscribers      ──┐
 //!     ├────► retained retained messages                 ├──► client
 //!     ├────► idle     idle connections                ──┘
 //!     └────► table    medians, ratios
@@ -50,6 +50,10 @@ pub(crate) struct Options {
     /// Skip RabbitMQ, which takes half a minute to start
     #[arg(long)]
     no_rabbitmq: bool,
+    /// Compare with this broker instead of mosquitto and RabbitMQ; may be given several times. The shell command must
+    /// `exec` a broker that accepts anonymous clients on 127.0.0.1:$PORT. It runs in an empty directory
+    #[arg(long, value_name = "NAME=COMMAND", value_parser = Program::parse_peer)]
+    peer: Vec<Program>,
 }
 
 enum Case {
@@ -62,13 +66,23 @@ enum Case {
 impl Case {
     fn all(options: &Options) -> Vec<Self> {
         let span = Duration::from_secs_f64(options.seconds.clamp(0.1, 60.0));
-        let flow = |qos, subscribers, window| Flow { qos, subscribers, window, persistent: false, span };
+        let flow = |qos, subscribers, window| Flow {
+            qos,
+            publishers: 1,
+            subscribers,
+            window,
+            persistent: false,
+            has_new_topics: false,
+            span,
+        };
         let mut all = Vec::new();
         for window in [WINDOW, 1] {
             for subscribers in [1, 100] {
                 all.extend([0, 1].map(|qos| Self::Flow(flow(qos, subscribers, window))));
             }
         }
+        all.extend([0, 1].map(|qos| Self::Flow(Flow { publishers: 100, ..flow(qos, 1, WINDOW) })));
+        all.push(Self::Flow(Flow { has_new_topics: true, ..flow(0, 1, WINDOW) }));
         all.push(Self::Flow(Flow { persistent: true, ..flow(1, 1, WINDOW) }));
         all.push(Self::Retained(Retained { topics: 500 }));
         all.push(Self::Replay(Replay { topics: 5_000 }));
@@ -125,6 +139,12 @@ async fn start(options: &Options) -> Result<Vec<Broker>, String> {
     let nodes = options.nodes.max(1);
     let mut brokers = Vec::new();
     brokers.extend(Broker::start(Program::Macula, nodes).await?);
+    for peer in &options.peer {
+        brokers.extend(Broker::start(*peer, 1).await?);
+    }
+    if !options.peer.is_empty() {
+        return Ok(brokers);
+    }
     brokers.extend(Broker::start(Program::Mosquitto, 1).await?);
     if !options.no_rabbitmq {
         brokers.extend(Broker::start(Program::RabbitMq, nodes).await?);

@@ -32,6 +32,11 @@ pub(super) enum Program {
     Macula,
     Mosquitto,
     RabbitMq,
+    /// A broker from the command line.
+    Peer {
+        name: &'static str,
+        command: &'static str,
+    },
 }
 
 /// A running broker with one or more nodes and anonymous access.
@@ -51,11 +56,17 @@ pub(super) struct Memory {
 }
 
 impl Program {
+    pub(super) fn parse_peer(argument: &str) -> Result<Self, &'static str> {
+        let (name, command) = argument.to_owned().leak().split_once('=').ok_or("expected NAME=COMMAND")?;
+        Ok(Self::Peer { name, command })
+    }
+
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Macula => "macula",
             Self::Mosquitto => "mosquitto",
             Self::RabbitMq => "rabbitmq",
+            Self::Peer { name, .. } => name,
         }
     }
 
@@ -64,6 +75,7 @@ impl Program {
             Self::Macula => addrs.iter().map(|at| macula(*at, addrs[0], dir)).collect(),
             Self::Mosquitto => mosquitto(addrs[0], dir).map(|node| vec![node]),
             Self::RabbitMq => rabbitmq::start(addrs, dir),
+            Self::Peer { command, .. } => peer(command, addrs[0], dir).map(|node| vec![node]),
         }
     }
 }
@@ -141,6 +153,12 @@ fn mosquitto(at: SocketAddr, dir: &Path) -> io::Result<Process> {
     let start = |program| Process::spawn(Command::new(program).arg("-c").arg(&file).stderr(Stdio::null()));
     // Debian installs it in `/usr/sbin`, which is usually only on root's PATH.
     start("mosquitto").or_else(|_| start("/usr/sbin/mosquitto"))
+}
+
+fn peer(command: &str, at: SocketAddr, dir: &Path) -> io::Result<Process> {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).env("PORT", at.port().to_string()).current_dir(dir);
+    Process::spawn(shell.stdout(Stdio::null()))
 }
 
 /// Arguments of a gateway node process.

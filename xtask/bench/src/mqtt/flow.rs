@@ -1,4 +1,4 @@
-//! Throughput and latency from one publisher to its subscribers.
+//! Throughput and latency from publishers to their subscribers.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -29,15 +29,19 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy)]
 pub(super) struct Flow {
     pub(super) qos: u8,
+    /// Number of connections that take turns to publish.
+    pub(super) publishers: usize,
     pub(super) subscribers: usize,
     /// Number of messages in flight. A window of 1 measures latency instead of throughput.
     pub(super) window: u64,
     /// Whether subscribers use persistent sessions.
     pub(super) persistent: bool,
+    /// Whether each message has a topic of its own.
+    pub(super) has_new_topics: bool,
     pub(super) span: Duration,
 }
 
-/// Delivery progress, shared by the publisher and the subscribers.
+/// Delivery progress, shared by the publishers and the subscribers.
 struct Progress {
     sent: Cell<u64>,
     /// Delivery count of each message in flight, indexed by its number modulo the window.
@@ -52,37 +56,43 @@ struct Progress {
 
 impl Flow {
     pub(super) fn name(&self) -> String {
-        let Self { qos, subscribers, window, persistent, .. } = self;
+        let Self { qos, publishers, subscribers, window, persistent, .. } = self;
         let alone = if *window == 1 { ", one at a time" } else { "" };
         let session = if *persistent { ", persistent session" } else { "" };
-        format!("QoS {qos}, 1 to {subscribers}{alone}{session}")
+        let topics = if self.has_new_topics { ", new topics" } else { "" };
+        format!("QoS {qos}, {publishers} to {subscribers}{alone}{session}{topics}")
     }
 
     pub(super) async fn measure(&self, broker: &Broker) -> io::Result<Vec<Figure>> {
         // Use unique client ids, because sessions from earlier runs persist.
         let run = rand::random::<u64>();
         let topic = format!("bench/{}", rand::random::<u32>());
+        let filter = if self.has_new_topics { format!("{topic}/#") } else { topic.clone() };
         let mut readers = Vec::new();
         for at in 0..self.subscribers {
             let id = format!("sub-{run}-{at}");
             let mut client = Client::connect(broker.subscribers_at(), &id, self.persistent).await?;
-            client.subscribe(&topic, self.qos).await?;
+            client.subscribe(&filter, self.qos).await?;
             readers.push(client);
         }
-        let publisher = Client::connect(broker.publishers_at(), &format!("pub-{run}"), false).await?;
-        let template = Template::new(&topic, self.qos, false, &PAYLOAD);
         let progress = Progress::new(self.window);
+        let mut writers = Vec::new();
+        let mut pubacks = Vec::new();
+        for at in 0..self.publishers {
+            let client = Client::connect(broker.publishers_at(), &format!("pub-{run}-{at}"), false).await?;
+            writers.push(client.writer);
+            pubacks.push(count_pubacks(client.reader, &progress));
+        }
         let started = Instant::now();
         let cpu = usage::cpu();
         let brokers_cpu = broker.cpu();
         let subscribe = try_join_all(readers.into_iter().map(|client| self.receive(client, &progress)));
-        let Client { reader, writer } = publisher;
         let latency_max = TIMEOUT.as_nanos() as u64;
         let mut latency = Histogram::new_with_bounds(1, latency_max, 3).expect("the bounds are constant");
         tokio::select! {
-            published = self.publish(writer, &template, &progress, &mut latency) => published?,
+            published = self.publish(writers, &topic, &progress, &mut latency) => published?,
             Err(ended) = subscribe => return Err(ended),
-            ended = count_pubacks(reader, &progress) => return Err(ended),
+            Err(ended) = try_join_all(pubacks) => return Err(ended),
         }
         let took = started.elapsed().as_secs_f64();
         let cpu = usage::cpu().saturating_sub(cpu);
@@ -108,20 +118,27 @@ impl Flow {
     /// Keeps the window full until the time is up, then waits for the outstanding messages.
     async fn publish(
         &self,
-        mut writer: OwnedWriteHalf,
-        template: &Template,
+        mut writers: Vec<OwnedWriteHalf>,
+        topic: &str,
         progress: &Progress,
         latency: &mut Histogram<u64>,
     ) -> io::Result<()> {
         let started = Instant::now();
-        let mut packets = Vec::new();
+        let mut template = Template::new(topic, self.qos, false, &PAYLOAD);
+        let mut packets = vec![Vec::new(); writers.len()];
         while started.elapsed() < self.span {
-            packets.clear();
             for _ in 0..progress.room(self.qos) {
-                template.put(progress.send(), &mut packets);
+                let number = progress.send();
+                if self.has_new_topics {
+                    template = Template::new(&format!("{topic}/{number}"), self.qos, false, &PAYLOAD);
+                }
+                template.put(number, &mut packets[number as usize % writers.len()]);
             }
             let sent = Instant::now();
-            writer.write_all(&packets).await?;
+            for (writer, packets) in writers.iter_mut().zip(&mut packets) {
+                writer.write_all(packets).await?;
+                packets.clear();
+            }
             // Wait for half the window to be free, to avoid a wakeup per message.
             let next = progress.until(|| progress.room(self.qos) >= self.window.div_ceil(2));
             timeout(TIMEOUT, next).await.map_err(|_| progress.lost())?;
@@ -154,12 +171,10 @@ impl Flow {
 }
 
 /// Counts PUBACKs until the connection fails.
-async fn count_pubacks(mut reader: Reader, progress: &Progress) -> io::Error {
+async fn count_pubacks(mut reader: Reader, progress: &Progress) -> io::Result<Infallible> {
     loop {
         let mut count = 0;
-        if let Err(ended) = reader.read(|packet| count += u64::from(packet == Packet::Puback)).await {
-            return ended;
-        }
+        reader.read(|packet| count += u64::from(packet == Packet::Puback)).await?;
         progress.acknowledged.set(progress.acknowledged.get() + count);
         progress.grown.notify_one();
     }
