@@ -34,7 +34,8 @@ impl Shared {
         let initial = |(id, reader): (ReaderId, &Reader)| {
             (id, Warned { dropped: reader.progress.dropped, next_tick: 0 })
         };
-        let mut warned: BTreeMap<ReaderId, Warned> = self.store.ledger().readers().map(initial).collect();
+        let mut warned = BTreeMap::<ReaderId, Warned>::new();
+        warned.extend(self.store.ledger().readers().map(initial));
         let mut generation = None;
         let mut namesakes = Namesakes::at_start(self);
         for tick in 1_u64.. {

@@ -362,7 +362,7 @@ impl SessionState {
     /// Queues `all` together with the unsent deliveries, in [merged] order.
     fn requeue(&mut self, mut all: Vec<Delivery>, template: &[u64]) {
         let mut unsent = self.queue.discard(is_movable);
-        unsent.sort_by_key(|delivery| delivery.number);
+        sort_by_number(&mut unsent);
         all.extend_from_slice(&unsent);
         for delivery in merged(&all, |delivery| &delivery.message, template) {
             if let Pushed::Queued { .. } = self.queue.adopt(delivery.into()) {
@@ -382,12 +382,16 @@ impl SessionState {
             queue.iter().map(|saved| &saved.delivery.message).take_while(|it| self.queue.has_had(it));
         let common: BTreeSet<u64> = common.map(|message| message.key()).collect();
         let mut unsent = self.queue.discard(|it| is_movable(it) && !common.contains(&it.message.key()));
-        unsent.sort_by_key(|delivery| delivery.number);
+        sort_by_number(&mut unsent);
         for delivery in unsent.iter().rev() {
             self.spill.prepend(&mut self.queue, &self.stored, delivery.clone().into(), None);
         }
         self.stored.supersede(&unsent);
     }
+}
+
+fn sort_by_number(deliveries: &mut [Delivery]) {
+    deliveries.sort_by_key(|delivery| delivery.number);
 }
 
 /// Returns whether a delivery can get another place and number.

@@ -63,7 +63,8 @@ pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
         (live_sites(node, &roster), absent.clone(), nameless.collect::<Vec<_>>())
     };
     let key_holders = node.inner.trust_store.key_holders();
-    let mut errors: BTreeMap<_, _> = live.iter().map(|id| (*id, SiteQueryError::NoAnswer)).collect();
+    let mut errors = BTreeMap::new();
+    errors.extend(live.iter().map(|id| (*id, SiteQueryError::NoAnswer)));
     let mut queries = JoinSet::new();
     for id in live {
         // Only a holder of the authority's key is believed about other nodes. The others may supply a missing name,

@@ -22,7 +22,8 @@ impl SessionState {
     pub(in crate::session) fn defer(&mut self, pattern: &Pattern, values: &[DeferredValue]) {
         let Some(subscription) = self.subscriptions.unshared(pattern) else { return };
         let readable = values.iter().filter(|value| self.permissions.may_read(value.topic()));
-        let values: BTreeMap<_, _> = readable.map(|value| (value.topic().clone(), value.clone())).collect();
+        let mut values = BTreeMap::new();
+        values.extend(readable.map(|value| (value.topic().clone(), value.clone())));
         if values.is_empty() && !subscription.is_unfinished() {
             if let Some(deferred) = self.deferred.allocated() {
                 deferred.by_pattern.remove(pattern);

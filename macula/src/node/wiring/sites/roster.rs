@@ -209,7 +209,8 @@ impl Roster {
             seen.is_approximate |= may_be_seen_later;
             (id.to_string(), SavedEntry { seen, report: entry.report.clone() })
         };
-        let sites: BTreeMap<_, _> = self.entries.iter().filter(|(_, it)| it.is_enrolled).map(saved).collect();
+        let mut sites = BTreeMap::new();
+        sites.extend(self.entries.iter().filter(|(_, it)| it.is_enrolled).map(saved));
         let file = Some(File { version: FILE_VERSION, sites }).filter(|file| !file.sites.is_empty())?;
         Some(serde_json::to_vec(&file).expect("the keys are strings"))
     }
