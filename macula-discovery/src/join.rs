@@ -83,6 +83,8 @@ struct Shared<M> {
     logged_peers: AtomicUsize,
     /// Whether a seed resolved to the local node.
     is_own_seed: AtomicBool,
+    /// The seeds that have answered in this run, each with its node. That may be the local one.
+    answered: Mutex<Vec<(Seed, NodeId)>>,
     /// Files whose last save failed.
     unsaved: Mutex<BTreeSet<PathBuf>>,
     /// The most recent non-empty list of live public members.
@@ -137,6 +139,7 @@ impl<M: Mesh> Joiner<M> {
             cancel_attempts: Mutex::default(),
             logged_peers: AtomicUsize::new(0),
             is_own_seed: AtomicBool::new(false),
+            answered: Mutex::default(),
             unsaved: Mutex::default(),
             public_peers: Mutex::default(),
             anchors: Mutex::default(),
@@ -294,6 +297,17 @@ impl<M: Mesh> Joiner<M> {
         self.shared.progress.borrow().failure.as_ref().map(|(_, error)| error.clone())
     }
 
+    /// Returns the node at each seed, or `None` until all of them have answered.
+    pub fn seed_nodes(&self) -> Option<Vec<NodeId>> {
+        let mut nodes = Vec::new();
+        for (target, _) in self.sources.targets() {
+            if let BootstrapTarget::Seed(seed) = target {
+                nodes.push(self.shared.answered.lock().iter().find(|(known, _)| *known == seed)?.1);
+            }
+        }
+        Some(nodes)
+    }
+
     /// Returns the status of every seed, every node discovered by multicast, and every saved peer that was
     /// tried.
     pub fn targets(&self) -> Vec<TargetStatus> {
@@ -433,7 +447,13 @@ impl<M: Mesh> Joiner<M> {
             Err(error) => return Err(JoinError::Address { addr, cause: error.to_string() }),
         };
         let transport = self.mesh().transport();
-        let seed = match first_to_answer(transport, addrs.clone()).await {
+        let answer = first_to_answer(transport, addrs.clone()).await;
+        match &answer {
+            Ok((_, peer)) => self.record_answer(seed, peer.id),
+            Err(TransportError::Myself) => self.record_answer(seed, transport.local().id),
+            Err(_) => {}
+        }
+        let seed = match answer {
             Ok((socket_addr, peer)) => self.sync_or_redial(&addr, socket_addr, peer.id).await?,
             // The seed is this node's own address, which is normal if all nodes share one seed list. The node
             // already has peers, so report success.
@@ -442,6 +462,12 @@ impl<M: Mesh> Joiner<M> {
             Err(cause) => self.connected_peer_at(&addrs).ok_or(JoinError::Connect { addr, cause })?,
         };
         Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
+    }
+
+    fn record_answer(&self, seed: &Seed, node: NodeId) {
+        let mut answered = self.shared.answered.lock();
+        answered.retain(|(known, _)| known != seed);
+        answered.push((seed.clone(), node));
     }
 
     /// Returns the connected member that advertises one of `addrs`. Private addresses don't identify a node.

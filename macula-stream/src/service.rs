@@ -558,20 +558,21 @@ impl<T: Transport> Durable<T> {
     }
 
     /// Waits until a new node with a scope has the subscriptions that some peers know, and returns those. It keeps
-    /// [learning](Self::is_learning) until the caller [confirms](Self::confirm_source) that one is outside the scope.
+    /// [learning](Self::is_learning) until the caller [locates](Self::locate_source) or [confirms](Self::confirm_source) one.
     pub async fn unconfirmed_sources(&self) -> Vec<NodeId> {
         self.shared.unrouted.unconfirmed_sources().await
     }
 
-    /// See [`unconfirmed_sources`](Self::unconfirmed_sources).
+    /// Records that one of the [sources](Self::unconfirmed_sources) knows the whole mesh.
     pub fn confirm_source(&self) {
         self.shared.unrouted.on_informed(&mut self.shared.store.ledger());
     }
 
-    /// Records that one of the [sources](Self::unconfirmed_sources) is in this node's scope. Unless it is new too, it has
-    /// revealed all the others.
-    pub fn confirm_source_in_scope(&self, peer: NodeId) {
-        self.shared.unrouted.on_source_in_scope(peer);
+    /// Records whether one of the [sources](Self::unconfirmed_sources) is in this node's scope. Unless it is new too, it has
+    /// revealed all subscriptions of the scope, or else of the mesh.
+    pub fn locate_source(&self, peer: NodeId, is_in_scope: bool) {
+        let side = if is_in_scope { Side::Scope } else { Side::Mesh };
+        self.shared.unrouted.on_located(&mut self.shared.store.ledger(), peer, side);
     }
 
     /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.

@@ -3,7 +3,7 @@
 //! They wait in one local queue per realm and [`Side`], and are then copied into the backlogs that match. Until a side's
 //! queues are empty, all messages for its nodes pass through them, which preserves their order.
 //!
-//! The nodes of a scope must not wait for the uplink, but may all be new and unaware of a further one. Each therefore
+//! The nodes of a site must not wait for the uplink, but may all be new and unaware of further ones. Each therefore
 //! *catches up* as soon as it is known: it gets copies of the queued messages, and bypasses the queues from then on.
 
 mod replay;
@@ -34,6 +34,10 @@ struct JoinProgress {
     is_informed: bool,
     /// The peers whose tables this node has. Only the first is listed unless it is learning.
     compared: Vec<NodeId>,
+    /// The peers that were new themselves when this node met them.
+    newcomers: Vec<NodeId>,
+    /// Those of them that are known to be outside the scope.
+    neighbours: Vec<NodeId>,
     /// The peers that have sent their tables, and were no longer new.
     established: Vec<NodeId>,
     /// Whether one of those belongs to this node's scope.
@@ -90,6 +94,10 @@ impl Unrouted {
         Side::ALL.into_iter().any(|side| self.is_active_for(side))
     }
 
+    pub(crate) fn is_uninformed(&self) -> bool {
+        self.is_active() && !self.progress.borrow().is_informed
+    }
+
     pub(crate) fn is_active_for(&self, side: Side) -> bool {
         self.is_active[side as usize].load(Acquire)
     }
@@ -130,9 +138,26 @@ impl Unrouted {
         }
     }
 
-    /// Records that a peer whose table this node has belongs to its scope.
-    pub(crate) fn on_source_in_scope(&self, peer: NodeId) {
-        self.progress.send_modify(|progress| progress.knows_scope |= progress.established.contains(&peer));
+    /// Records that a peer does not know the subscriptions of its mesh either.
+    pub(crate) fn on_new_peer(&self, peer: NodeId) {
+        if self.is_uninformed() && !self.progress.borrow().newcomers.contains(&peer) {
+            self.progress.send_modify(|progress| progress.newcomers.push(peer));
+        }
+    }
+
+    /// Records the side of a peer whose table this node has.
+    pub(crate) fn on_located(&self, ledger: &mut Ledger, peer: NodeId, side: Side) {
+        // A neighbour may since have taken this node's table for that of the mesh.
+        let is_newcomer =
+            self.progress.borrow().newcomers.contains(&peer) || caught_up(ledger).contains(&peer);
+        if side == Side::Mesh && !is_newcomer {
+            return self.on_informed(ledger);
+        }
+        self.progress.send_modify(|progress| match side {
+            Side::Scope => progress.knows_scope |= progress.established.contains(&peer),
+            Side::Mesh if !progress.neighbours.contains(&peer) => progress.neighbours.push(peer),
+            Side::Mesh => {}
+        });
     }
 
     /// Waits until this node has tables without knowing whether one is from outside its scope, and returns their peers.
@@ -195,7 +220,7 @@ fn is_new(ledger: &Ledger) -> bool {
     !ledger.has_metadata(COMPARED_KEY) && ledger.readers().all(|(_, reader)| reader.destination.is_local())
 }
 
-/// Returns the nodes of the scope that have caught up.
+/// Returns the nodes that have caught up.
 pub(crate) fn caught_up(ledger: &Ledger) -> Vec<NodeId> {
     let ids = ledger.metadata_at(CAUGHT_UP_KEY).chunks(size_of::<NodeId>());
     ids.filter_map(|id| NodeId::try_from(id).ok()).collect()

@@ -210,7 +210,7 @@ impl<T: Transport> Gossip<T> {
         let header = wire::DurableDigest {
             unix_ms: self.shared.message_clock.reference(),
             is_restored: self.shared.collection_secs.load(Relaxed) > 0,
-            is_new: self.shared.unrouted.is_active_for(Side::Scope),
+            is_new: self.shared.unrouted.is_uninformed(),
             ..Default::default()
         };
         let opening = opening(&self.shared.table.lock(), header)?;
@@ -249,6 +249,9 @@ impl<T: Transport> Gossip<T> {
             }
             let theirs: wire::DurableDigest = first.header()?;
             self.shared.message_clock.observe(from, theirs.unix_ms, DIGEST_DELAY_MAX);
+            if theirs.is_new {
+                self.shared.unrouted.on_new_peer(from);
+            }
             if theirs.is_restored {
                 self.shared.store.ledger().restored_peers.insert(from);
             }

@@ -32,7 +32,9 @@ impl Shared {
             if let Some(side) = due {
                 self.drain_side(side).await;
             } else {
-                self.catch_up(&self.members_behind()).await;
+                for side in Side::ALL {
+                    self.catch_up(side, &self.nodes_behind(side)).await;
+                }
                 let _ = progress.changed().await;
             }
         }
@@ -49,30 +51,34 @@ impl Shared {
         pause_after_error(copied).await;
     }
 
-    /// Returns the scope's nodes whose subscriptions are known, and that have yet to catch up.
-    fn members_behind(&self) -> Vec<NodeId> {
+    /// Returns a side's nodes whose subscriptions are known, and that have yet to catch up.
+    fn nodes_behind(&self, side: Side) -> Vec<NodeId> {
         let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
         let ledger = self.store.ledger();
         let progress = self.unrouted.progress.borrow();
         let has_joined = progress.has_joined && !progress.is_joining && !progress.compared.is_empty();
-        if !has_joined || !self.unrouted.is_active_for(Side::Scope) {
+        if !has_joined || !self.unrouted.is_active_for(side) {
             return Vec::new();
         }
         let served = caught_up(&ledger);
         let owners = ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner());
         let mut behind = Vec::new();
         for node in owners.chain(progress.compared.iter().copied()) {
-            if scope.has_member(&node) && !served.contains(&node) && !behind.contains(&node) {
+            let is_known = match side {
+                Side::Scope => scope.has_member(&node),
+                Side::Mesh => progress.neighbours.contains(&node),
+            };
+            if is_known && !served.contains(&node) && !behind.contains(&node) {
                 behind.push(node);
             }
         }
         behind
     }
 
-    /// Copies the scope's queues for `nodes`, and keeps the entries for further ones.
-    async fn catch_up(&self, nodes: &[NodeId]) {
+    /// Copies a side's queues for `nodes`, and keeps the entries for further ones.
+    async fn catch_up(&self, side: Side, nodes: &[NodeId]) {
         let mut copied = BTreeMap::new();
-        while let Some((queue, realm)) = self.next_queue_for(nodes, &copied) {
+        while let Some((queue, realm)) = self.next_queue_for(side, nodes, &copied) {
             let last = copied.entry(queue).or_default();
             let position = Position::after(queue, *last);
             let mut on_copied = |_: &mut Ledger, entry: &Entry| *last = entry.index;
@@ -84,6 +90,7 @@ impl Shared {
     /// Returns a queue with entries beyond the `copied` index, or else records that `nodes` have caught up.
     fn next_queue_for(
         &self,
+        side: Side,
         nodes: &[NodeId],
         copied: &BTreeMap<ReaderId, u64>,
     ) -> Option<(ReaderId, Realm)> {
@@ -92,7 +99,7 @@ impl Shared {
         }
         let mut ledger = self.store.ledger();
         for (id, reader) in ledger.readers() {
-            if is_queue_for(reader, Side::Scope)
+            if is_queue_for(reader, side)
                 && !reader.is_drained()
                 && copied.get(&id) < Some(&reader.tail.index)
             {

@@ -100,7 +100,7 @@ async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
         mesh.connect(3, 2).await;
         board.set_joined();
         assert_eq!(next(&mut display).await, message);
-        board.confirm_source_in_scope(id(2));
+        board.locate_source(id(2), true);
         sleep(Duration::from_secs(60)).await;
         mesh.cut_power(3).await;
     }
@@ -110,7 +110,7 @@ async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
     mesh.connect(3, 2).await;
     board.set_joined();
     sleep(Duration::from_secs(1)).await;
-    board.confirm_source_in_scope(id(1));
+    board.locate_source(id(1), true);
     wait_until("the queue is gone", || backlog(&board, "_unrouted.scope").is_none()).await;
     publish(&board, "sites.van.door", "3").await.unwrap();
     for expected in ["1", "2", "3"] {
@@ -118,4 +118,30 @@ async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
     }
     assert_eq!(next(&mut display).await, "3");
     assert!((1..=3).all(|n| mesh.node(n).losses().is_empty()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_neighbour_outside_the_scope_does_not_stand_for_the_mesh() {
+    let mut mesh = Mesh::new(6);
+    let mut archive = subscribe(&mesh.start(1), "archive", "sites.#").await;
+    mesh.has_seeds = true;
+    let mut display = subscribe(&mesh.start(2), "display", "sites.#").await;
+    let mut rules = ScopeRules::default();
+    rules.export.push("#".parse().unwrap());
+    mesh.scope =
+        Some(Arc::new(Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", rules).unwrap()));
+    for (message, peers) in [("1", &[2][..]), ("2", &[2, 1])] {
+        let board = mesh.start(3);
+        publish(&board, "sites.van.meter", message).await.unwrap();
+        for peer in peers {
+            mesh.connect(3, *peer).await;
+            sleep(Duration::from_secs(1)).await;
+            board.set_joined();
+            board.locate_source(id(*peer), false);
+            sleep(Duration::from_secs(60)).await;
+        }
+        assert_eq!(next(&mut display).await, message);
+        mesh.cut_power(3).await;
+    }
+    assert_eq!([next(&mut archive).await, next(&mut archive).await], ["1", "2"]);
 }

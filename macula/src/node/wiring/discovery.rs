@@ -80,6 +80,10 @@ impl Discovery {
         &self.joiner.mesh().core
     }
 
+    pub(crate) fn seed_nodes(&self) -> Option<Vec<NodeId>> {
+        self.joiner.seed_nodes()
+    }
+
     /// Runs the join loop until `stop` is cancelled.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let report_arrival = async {

@@ -148,7 +148,8 @@ impl ScopeMember {
     }
 
     /// Tells a new node's outbox on which side of the boundary the sources of its durable subscriptions are. Never returns.
-    async fn confirm_sources(&self, core: &Core) {
+    async fn confirm_sources(&self, discovery: &Discovery) {
+        let core = discovery.core();
         let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
         let is_outside = |member: &Member| ScopeTag::of(member).map(|tag| tag.identity) != own;
         loop {
@@ -158,10 +159,12 @@ impl ScopeMember {
             let members = core.membership.members();
             // The outbox copies its messages only for the nodes that are members by now.
             self.review(core);
+            let seeds = discovery.seed_nodes().unwrap_or_default();
             for source in members.iter().filter(|it| sources.contains(&it.id())) {
-                match is_outside(source) {
-                    true => core.durable.confirm_source(),
-                    false => core.durable.confirm_source_in_scope(source.id()),
+                core.durable.locate_source(source.id(), !is_outside(source));
+                // All nodes of a mesh may be new. They then share a list of seeds, or the sites join through a server.
+                if seeds.contains(&source.id()) && (is_outside(source) || seeds.contains(&self.me)) {
+                    core.durable.confirm_source();
                 }
             }
             if let Ok(Err(_)) = timeout(SOURCE_POLL_INTERVAL, events.recv()).await {
@@ -192,7 +195,7 @@ impl ScopeMember {
         let work = async {
             tokio::join!(
                 self.follow_members(discovery.core()),
-                self.confirm_sources(discovery.core()),
+                self.confirm_sources(&discovery),
                 self.finish_migration(&discovery)
             )
         };
