@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A value that is published during the lookup is delivered once: as a live message if that arrived after the
-//! subscription was established, and otherwise as a retained value.
+//! subscription was established, and otherwise as a retained value. A persistent session gets a QoS 1 or 2 message in any case.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

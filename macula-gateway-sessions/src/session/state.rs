@@ -502,7 +502,9 @@ impl SessionState {
     }
 
     pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
-        if self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
+        // A later value does not replace a message that a persistent session is owed.
+        let is_owed = incoming.qos > QoS::AtMostOnce && self.is_persistent();
+        if !is_owed && self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
             return self.complete_message(&incoming.message);
         }
         if let Some(starts) = self.starts.allocated() {
