@@ -201,3 +201,16 @@ fn a_retirement_removes_values_only_before_the_replacement_has_them() {
         assert_eq!(violations(&mut history, &[(SHOP, Condition::Destroyed, 200..210)]), expected);
     }
 }
+
+#[test]
+fn a_status_is_repeated_only_after_an_older_will() {
+    let mut history = history(Role::Backend, SERVER, Topic::Status);
+    history.places.push(Place { site: SHOP, number: 1, has_clock: true });
+    history.messages[0].is_will = true;
+    let again = Delivery { at: at(150), ..history.clients[CONSUMER].deliveries[1].clone() };
+    history.clients[CONSUMER].deliveries.push(again);
+    let crash = [(SHOP, Condition::Crashed, 100..101)];
+    assert!(violations(&mut history, &crash).contains(&Duplicate));
+    history.clients[CONSUMER].deliveries[0].at = at(102);
+    assert!(!violations(&mut history, &crash).contains(&Duplicate));
+}

@@ -210,6 +210,17 @@ fn repetition_excuse(
             "a value that a later subscription did not find (MQTT.md, Retained values after an outage)",
         );
     }
+    let is_older_will = |it: &Delivery| {
+        let will = &history.messages[it.message];
+        will.is_will
+            && it.topic == delivery.topic
+            && will.sent[0] < message.sent[0]
+            && is_will_stored(history, will)
+    };
+    let mut between = client.deliveries.iter().filter(|it| (previous..delivery.at).contains(&it.at));
+    if client.role.uses_mqtt() && history.partner(origin).is_some() && between.any(is_older_will) {
+        return Some("a status that an older will has followed (MQTT.md, Retained values after an outage)");
+    }
     if is_repeated {
         return Some("a gateway that lost its acknowledgements (GATEWAY.md, Disk writes)");
     }
