@@ -11,6 +11,8 @@ use bytes::Bytes;
 use macula::backup::{Backup, BackupError};
 use macula_http::answer::Answer;
 use macula_http::openapi::Operation;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::answer::{Document, json};
 use crate::api::ErrorCode;
 use crate::failure::Failure;
+use crate::input::Query;
 use crate::request::Request;
 
 const MEDIA_TYPE: &str = "application/x-tar";
@@ -54,10 +57,22 @@ pub(crate) async fn backup(request: Request) -> Result<Archive, Failure> {
     Ok(Archive(Body::from_stream(futures_util::stream::poll_fn(move |context| to_send.poll_recv(context)))))
 }
 
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct Resume {
+    /// Whether the node's clock is right although it shows an earlier time than the backup.
+    #[serde(default)]
+    trust_clock: bool,
+}
+
 /// Responds with whether the node was waiting.
-pub(crate) async fn resume(request: Request) -> Document<bool> {
-    let resumed = request.node.operator().resume_after_restore().await;
-    json(resumed.map_err(|error| Failure::new(ErrorCode::Internal, error))?)
+pub(crate) async fn resume(request: Request, Query(params): Query<Resume>) -> Document<bool> {
+    let operator = request.node.operator();
+    let internal = |error: io::Error| Failure::new(ErrorCode::Internal, error);
+    let mut was_waiting = operator.resume_after_restore().await.map_err(internal)?;
+    if params.trust_clock {
+        was_waiting |= operator.trust_clock_after_restore().await.map_err(internal)?;
+    }
+    json(was_waiting)
 }
 
 fn write(backup: Backup, mut client: Client, caller: &str) {

@@ -311,7 +311,11 @@ pub(crate) enum Command {
     /// This confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise, entries
     /// that they have confirmed since the backup are lost. On a new server that waits for a Raft group whose voters are all
     /// absent, it founds an empty group.
-    Resume,
+    Resume {
+        /// Also confirm that the clock is right, although it shows an earlier time than the backup
+        #[arg(long)]
+        trust_clock: bool,
+    },
     /// Print messages on matching topics until Ctrl-C
     Subscribe(Subscribe),
     /// Publish a message

@@ -133,7 +133,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Leave => manage::leave(&node().await?).await,
         Command::Backup(args) => commands::backup::backup(global, &args).await,
         Command::Restore(args) => commands::restore::restore(global, args).await,
-        Command::Resume => commands::restore::resume(&node().await?).await,
+        Command::Resume { trust_clock } => commands::restore::resume(&node().await?, trust_clock).await,
         Command::Subscribe(args) => match &args.durable {
             Some(name) => durable::subscribe(&node().await?, &args, name).await,
             None => messages::subscribe(&node().await?, &args).await,

@@ -47,8 +47,9 @@ pub(crate) async fn restore(global: &Global, args: cli::Restore) -> Result<(), C
     }
 }
 
-pub(crate) async fn resume(client: &Client) -> Result<(), CliError> {
-    let was_waiting: bool = client.send(Method::POST, "/v1/resume", &Value::Null).await?;
+pub(crate) async fn resume(client: &Client, trust_clock: bool) -> Result<(), CliError> {
+    let path = if trust_clock { "/v1/resume?trust_clock=true" } else { "/v1/resume" };
+    let was_waiting: bool = client.send(Method::POST, path, &Value::Null).await?;
     let text =
         if was_waiting { "the node no longer waits for other members" } else { "the node was not waiting" };
     output::done(&json!({ "resumed": was_waiting }), text)

@@ -146,6 +146,7 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
     tokio::join!(faults::inject(world, &plan.faults), sleep(plan.duration));
     world.wait_until_whole().await;
     operator::resume_if_members_are_gone(world).await;
+    operator::resume_if_backup_is_misdated(world).await;
     sleep(RECOVERY_PERIOD).await;
 
     world.is_draining.set(true);

@@ -155,7 +155,8 @@ impl Restoration {
     /// Returns the reason why the node must not derive epochs or versions from its clock, with the remedy.
     pub(crate) fn clock_wait(&self) -> Option<&'static str> {
         let is_behind = SystemClock::default().unix().0 < self.progress.lock().record.taken_ms;
-        let wait = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock";
+        let wait = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock, or run \
+                    `macula_ctl resume --trust-clock` if it is right";
         (is_behind && !self.is_isolated).then_some(wait)
     }
 
@@ -188,8 +189,7 @@ impl Restoration {
             while self.clock_wait().is_some() {
                 // If the members confirm this clock, the one that has dated the backup was ahead.
                 if durable.clock().is_caught_up()
-                    && let Err(error) =
-                        self.save(|record| record.taken_ms = SystemClock::default().unix().0).await
+                    && let Err(error) = self.trust_clock().await
                 {
                     tracing::debug!(%error, "could not correct the time of the backup; retrying");
                 }
@@ -198,6 +198,14 @@ impl Restoration {
             std::future::pending::<()>().await;
         };
         stop.run_until_cancelled(wait).await;
+    }
+
+    /// Ends the [wait for the clock](Self::clock_wait), and returns whether there was one.
+    async fn trust_clock(&self) -> io::Result<bool> {
+        if self.clock_wait().is_none() {
+            return Ok(false);
+        }
+        self.save(|record| record.taken_ms = SystemClock::default().unix().0).await.map(|()| true)
     }
 
     async fn review(&self, members: &[(NodeId, bool)], clock_lag_secs: i64) -> io::Result<()> {
@@ -251,6 +259,20 @@ impl Operator<'_> {
             record.is_confirmed = true;
         };
         restoration.save(confirm).await.map(|()| was_waiting)
+    }
+
+    /// Lets a restored node stop waiting for its clock to reach the time of the backup, and returns whether it was waiting.
+    ///
+    /// The caller confirms that the clock is right, and that the one which has dated the backup was ahead. Fencing tokens
+    /// continue from the clock, so they may repeat those that were issued since the backup.
+    ///
+    /// # Errors
+    /// The system's error if the decision cannot be saved.
+    pub async fn trust_clock_after_restore(self) -> io::Result<bool> {
+        match &self.node.inner.restoration {
+            Some(restoration) => restoration.trust_clock().await,
+            None => Ok(false),
+        }
     }
 
     /// Returns the reason why this node may be a copy of one that is running, if there is any. It must then not connect to
@@ -358,5 +380,16 @@ mod tests {
         };
         assert_eq!(wait(1), None);
         assert!(wait(u64::MAX).unwrap().contains("set the clock"));
+    }
+
+    #[tokio::test]
+    async fn an_operator_can_overrule_the_date_of_a_backup() {
+        let directory = tempfile::tempdir().unwrap();
+        RestoreRecord { taken_ms: u64::MAX, ..RestoreRecord::default() }.write(directory.path()).unwrap();
+        for was_waiting in [true, false] {
+            let restoration = Restoration::open(directory.path(), false).unwrap();
+            assert_eq!(restoration.trust_clock().await.unwrap(), was_waiting);
+            assert_eq!(restoration.clock_wait(), None);
+        }
     }
 }

@@ -287,6 +287,15 @@ impl History {
         self.clients.len() - 1
     }
 
+    /// Returns the time at which a host was restored from a backup that a wrong clock had dated, if it was.
+    pub(super) fn misdated_restore(&self, host: HostIndex) -> Option<Duration> {
+        let own = || self.disturbances.iter().filter(|it| it.host == host);
+        let was_wrong = |at| own().any(|it| it.condition == Condition::WrongClock && it.period.contains(&at));
+        own()
+            .find(|it| matches!(it.condition, Condition::Restored(at) if was_wrong(at)))
+            .map(|it| it.period.start)
+    }
+
     pub(super) fn describe_faults(&self) -> String {
         let describe = |Disturbance { host, condition, period }: &Disturbance| {
             let end = if period.end == Duration::MAX {

@@ -99,6 +99,17 @@ pub(super) async fn resume_if_members_are_gone(world: &World) {
     }
 }
 
+/// Runs `resume --trust-clock` on a server whose backup a wrong clock has dated.
+pub(super) async fn resume_if_backup_is_misdated(world: &World) {
+    if world.history.borrow().misdated_restore(SERVER).is_some() {
+        let resuming = world.hosts[SERVER].run(|node| async move {
+            node.operator().resume_after_restore().await?;
+            node.operator().trust_clock_after_restore().await
+        });
+        resuming.await;
+    }
+}
+
 pub(super) async fn read_losses(world: &World) {
     let mut losses = Vec::new();
     for host in 0..world.hosts.len() {

@@ -56,6 +56,7 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     };
     let may_be_uncertain = (origin == SERVER && history.disturbances.iter().any(disputes))
         || was_server_wrong
+        || history.misdated_restore(SERVER).is_some_and(|at| at <= delivery.at)
         || was_wrong(origin)
         || history.partner(origin).is_some_and(was_wrong)
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
