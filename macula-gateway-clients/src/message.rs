@@ -153,6 +153,13 @@ impl Routed {
         (routed, qos_header(headers).unwrap_or(published))
     }
 
+    /// Like [`of`](Self::of) for a subscription's retained value. Its key ignores the id, or the message that has set the value
+    /// would count as its duplicate.
+    pub fn of_value(value: &Message) -> (Self, QoS) {
+        let (routed, qos) = Self::of(value);
+        (Self { key: OnceLock::new(), ..routed }, qos)
+    }
+
     /// Like [`of`](Self::of) for a message that has just been received, whose expiry is restated by this gateway's clock.
     pub fn received(message: &Message) -> (Self, QoS) {
         let (mut routed, qos) = Self::of(message);

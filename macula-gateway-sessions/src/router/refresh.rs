@@ -118,7 +118,7 @@ impl Router {
         let Some(value) = value else { return self.queue_clearing(topic, &lacking.message) };
         super::queue(&value, None, lacking.message.iter());
         for recipient in &lacking.lookup {
-            let (routed, qos) = Routed::received(&value);
+            let (routed, qos) = Routed::of_value(&value);
             let mut incoming = recipient.incoming(&Arc::new(routed), qos, &value);
             incoming.retain = true;
             recipient.session.push(recipient, incoming, &value);

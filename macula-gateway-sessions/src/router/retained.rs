@@ -78,7 +78,7 @@ impl LookUps {
 impl RetainedValues {
     fn of(mut messages: Vec<Message>, deferred: Vec<DeferredValue>, looked_up_at: Instant) -> Self {
         let routed = |message: &Message| {
-            let (routed, qos) = Routed::of(message);
+            let (routed, qos) = Routed::of_value(message);
             (Arc::new(routed), qos)
         };
         let values = messages.iter().map(routed).collect();

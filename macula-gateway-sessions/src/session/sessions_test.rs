@@ -508,25 +508,29 @@ async fn a_message_that_the_router_drops_is_refused_and_its_subscribers_are_disc
 }
 
 #[tokio::test]
-async fn a_retained_value_does_not_replace_an_earlier_message_for_a_persistent_session() {
+async fn a_retained_value_does_not_replace_any_message_for_a_persistent_session() {
     let gateway = Gateway::new().await;
     let mut observer = gateway.node.subscribe("meter").await.unwrap();
     for payload in ["1", "2"] {
-        let message = Outgoing { retain: true, ..outgoing("meter", payload, QoS::AtMostOnce) };
+        let mut message = Outgoing { retain: true, ..outgoing("meter", payload, QoS::AtMostOnce) };
+        message.payload =
+            message.payload.id(payload).header(macula_gateway_clients::message::QOS_HEADER, "2");
         publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
     }
     let (anna, _) = gateway.attach("a", persistent()).await;
     anna.subscribe(wanted("meter", QoS::AtLeastOnce)).await.unwrap();
     assert_eq!(texts(&next(&anna, 1).await), ["2"]);
 
-    let late = observer.recv().await.unwrap();
-    let message = Arc::new(macula_gateway_clients::message::Routed::received(&late).0);
-    let incoming = crate::delivery::Incoming {
-        message,
-        qos: QoS::AtLeastOnce,
-        retain: false,
-        identifiers: Arc::default(),
-    };
-    anna.session.state.lock().take(incoming, &late);
-    assert_eq!(texts(&next(&anna, 1).await), ["1"]);
+    for expected in ["1", "2"] {
+        let late = observer.recv().await.unwrap();
+        let message = Arc::new(macula_gateway_clients::message::Routed::received(&late).0);
+        let incoming = crate::delivery::Incoming {
+            message,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            identifiers: Arc::default(),
+        };
+        anna.session.state.lock().take(incoming, &late);
+        assert_eq!(texts(&next(&anna, 1).await), [expected]);
+    }
 }

@@ -61,7 +61,7 @@ impl SessionState {
         let mut values = found.values.clone();
         values.retain(|(value, _)| is_missing(value.as_ref()));
         let mut deferred = found.deferred.clone();
-        deferred.retain(|value| is_missing(&Routed::of(&value.without_payload()).0));
+        deferred.retain(|value| is_missing(&Routed::of_value(&value.without_payload()).0));
         for (value, qos) in values {
             self.queue_retained(subscription, value, qos);
         }
@@ -146,7 +146,7 @@ impl Lookups {
         {
             match loaded {
                 Ok(Some(message)) => {
-                    let (routed, qos) = Routed::of(&message);
+                    let (routed, qos) = Routed::of_value(&message);
                     state.queue_retained(&subscription, Arc::new(routed), qos);
                 }
                 Ok(None) => {}
