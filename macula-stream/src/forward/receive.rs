@@ -200,6 +200,7 @@ impl<'a> Receiver<'a> {
                 self.shared.clock.unix(),
             );
             self.shared.metrics.missed.inc_by(missed);
+            ledger.save_losses(self.shared.clock.unix());
         }
     }
 
@@ -360,6 +361,8 @@ impl<'a> Receiver<'a> {
                 peer = self.from,
                 messages = missed,
             );
+            // The gap is reported only once, so its count has to reach the disk with the batch.
+            ledger.save_losses(self.shared.clock.unix());
         }
         drop(ledger);
         store.wake_writer();

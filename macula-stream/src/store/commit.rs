@@ -129,7 +129,7 @@ impl Ledger {
     }
 
     /// Logs the losses if they have changed.
-    pub(super) fn save_losses(&mut self, now: UnixMillis) {
+    pub(crate) fn save_losses(&mut self, now: UnixMillis) {
         if self.failure.is_none()
             && let Some(losses) = self.losses.take_change(now)
         {

@@ -302,4 +302,6 @@ async fn a_gap_includes_the_ordinals_that_a_restored_publisher_has_used_again() 
     for expected in ["kept", "gap of 1", "new"] {
         assert_eq!(next(&mut archive).await, expected);
     }
+    mesh.cut_power(1).await;
+    assert_eq!(mesh.start(1).losses()[0].messages, 1);
 }
