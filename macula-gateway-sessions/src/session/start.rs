@@ -121,7 +121,7 @@ impl Starts {
         self.waiting.push(Waiting { held, latest: StartId(self.last), keeps_order });
     }
 
-    /// Returns whether a delivered retained value makes this message a duplicate.
+    /// Returns whether a delivered retained value makes this message a duplicate. Also frees the expired values.
     pub(super) fn was_delivered(&mut self, message: &Message) -> bool {
         if self.delivered.is_empty() {
             return false;

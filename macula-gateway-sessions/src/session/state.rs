@@ -502,9 +502,10 @@ impl SessionState {
     }
 
     pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+        let was_delivered = self.starts.allocated().is_some_and(|starts| starts.was_delivered(message));
         // A later value does not replace a message that a persistent session is owed.
         let is_owed = incoming.qos > QoS::AtMostOnce && self.is_persistent();
-        if !is_owed && self.starts.allocated().is_some_and(|starts| starts.was_delivered(message)) {
+        if was_delivered && !is_owed {
             return self.complete_message(&incoming.message);
         }
         if let Some(starts) = self.starts.allocated() {
