@@ -297,15 +297,18 @@ impl<M: Mesh> Joiner<M> {
         self.shared.progress.borrow().failure.as_ref().map(|(_, error)| error.clone())
     }
 
-    /// Returns the node at each seed, or `None` until all of them have answered.
-    pub fn seed_nodes(&self) -> Option<Vec<NodeId>> {
-        let mut nodes = Vec::new();
-        for (target, _) in self.sources.targets() {
-            if let BootstrapTarget::Seed(seed) = target {
-                nodes.push(self.shared.answered.lock().iter().find(|(known, _)| *known == seed)?.1);
-            }
-        }
-        Some(nodes)
+    /// Returns the nodes that have answered at a seed, possibly including this one.
+    pub fn seed_nodes(&self) -> Vec<NodeId> {
+        self.shared.answered.lock().iter().map(|(_, node)| *node).collect()
+    }
+
+    /// Returns whether a configured seed has yet to answer.
+    pub fn has_silent_seed(&self) -> bool {
+        let targets = self.sources.targets();
+        let answered = self.shared.answered.lock();
+        targets.iter().any(|(target, _)| {
+            matches!(target, BootstrapTarget::Seed(seed) if answered.iter().all(|(known, _)| known != seed))
+        })
     }
 
     /// Returns the status of every seed, every node discovered by multicast, and every saved peer that was

@@ -92,3 +92,4 @@ pub use store::LossJournal;
 pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};
 pub use timeline::{ClockTrust, WallClock};
+pub use unrouted::{JoinView, TableSources};

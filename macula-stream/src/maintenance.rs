@@ -59,7 +59,7 @@ impl Shared {
             }
             self.message_clock.tick(&mut self.store.ledger());
             if self.message_clock.take_news() {
-                gossip.announce_clock();
+                gossip.compare_with_all();
             }
             let now = self.clock.unix();
             let with_gaps = self.store.ledger().report_gaps(now);

@@ -28,7 +28,7 @@ use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_vers
 use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
-use crate::unrouted::Unrouted;
+use crate::unrouted::{JoinView, TableSources, Unrouted};
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
     GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
@@ -114,7 +114,7 @@ impl<T: Transport> Durable<T> {
     pub fn open(transport: T, config: DurableConfig, environment: Environment) -> io::Result<Self> {
         let Environment { signer, verifier, clock, gate, liveness } = environment;
         let is_volatile = matches!(config.storage, Storage::Memory);
-        let disk: Box<dyn Disk> = match config.storage {
+        let disk: Box<dyn Disk> = match config.storage.clone() {
             Storage::Directory(path) => Box::new(Directory(path)),
             Storage::Memory => Box::new(MemoryDisk::default()),
             #[cfg(feature = "testing")]
@@ -126,9 +126,8 @@ impl<T: Transport> Durable<T> {
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());
-        let message_clock = MessageClock::load(clock.clone(), config.wall_clock, &store.ledger());
-        let scope_realm = config.scope.as_ref().map(|scope| scope.realm().clone());
-        let unrouted = Unrouted::load(&store.ledger(), config.has_seeds, scope_realm, is_volatile);
+        let message_clock = MessageClock::load(clock.clone(), config.wall_clock.clone(), &store.ledger());
+        let unrouted = Unrouted::load(&store.ledger(), &config, is_volatile);
         let shared = Arc::new(Shared {
             unrouted,
             message_clock,
@@ -557,22 +556,18 @@ impl<T: Transport> Durable<T> {
         self.shared.unrouted.begin_join(&self.shared.store.ledger())
     }
 
-    /// Waits until a new node with a scope has the subscriptions that some peers know, and returns those. It keeps
-    /// [learning](Self::is_learning) until the caller [locates](Self::locate_source) or [confirms](Self::confirm_source) one.
-    pub async fn unconfirmed_sources(&self) -> Vec<NodeId> {
-        self.shared.unrouted.unconfirmed_sources().await
+    /// Waits until a new node has sources of subscriptions that differ from `previous`. It keeps [learning](Self::is_learning)
+    /// until the caller has [assessed](Self::assess_sources) them.
+    pub async fn sources(&self, previous: Option<&TableSources>) -> TableSources {
+        self.shared.unrouted.sources(previous).await
     }
 
-    /// Records that one of the [sources](Self::unconfirmed_sources) knows the whole mesh.
-    pub fn confirm_source(&self) {
-        self.shared.unrouted.on_informed(&mut self.shared.store.ledger());
-    }
-
-    /// Records whether one of the [sources](Self::unconfirmed_sources) is in this node's scope. Unless it is new too, it has
-    /// revealed all subscriptions of the scope, or else of the mesh.
-    pub fn locate_source(&self, peer: NodeId, is_in_scope: bool) {
-        let side = if is_in_scope { Side::Scope } else { Side::Mesh };
-        self.shared.unrouted.on_located(&mut self.shared.store.ledger(), peer, side);
+    /// Stops learning if the [`sources`](Self::sources) have revealed all subscriptions. `view` must be newer than they are.
+    pub fn assess_sources(&self, sources: &TableSources, view: JoinView) {
+        let Shared { unrouted, store, me, .. } = &*self.shared;
+        if unrouted.assess(&mut store.ledger(), *me, sources, view) {
+            self.gossip.compare_with_all();
+        }
     }
 
     /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.

@@ -6,6 +6,7 @@
 //! The nodes of a site must not wait for the uplink, but may all be new and unaware of further ones. Each therefore
 //! *catches up* as soon as it is known: it gets copies of the queued messages, and bypasses the queues from then on.
 
+mod assessment;
 mod replay;
 
 use std::sync::atomic::AtomicBool;
@@ -14,61 +15,68 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use macula_proto::{NodeId, Realm, wire};
 use tokio::sync::watch;
 
+use self::assessment::UNCERTAINTY_MAX;
+pub use self::assessment::{JoinView, TableSources};
 use crate::boundary::Side;
+use crate::config::DurableConfig;
 use crate::names::{UNROUTED_QUEUE, UNROUTED_SCOPE_QUEUE};
 use crate::store::{CAUGHT_UP_KEY, COMPARED_KEY, Destination, Ledger, Reader, ReaderId};
+
+/// The values of [`COMPARED_KEY`] for a node that has founded its mesh, and for one that has joined it.
+const FOUNDED: u8 = 0;
+const JOINED: u8 = 1;
 
 /// A node's progress in learning the subscriptions of its mesh.
 pub(crate) struct Unrouted {
     /// For each side, whether its messages pass through the queues. Changed while the ledger is locked.
     is_active: [AtomicBool; 2],
     progress: watch::Sender<JoinProgress>,
-    /// The realm of the node's scope. The other members may be just as new, so their tables say nothing about the mesh.
-    scope_realm: Option<Realm>,
+    /// A realm of the node, which is that of its scope if it has one.
+    realm: Realm,
+    has_scope: bool,
     is_volatile: bool,
 }
 
 #[derive(Default)]
 struct JoinProgress {
-    /// Whether this node has had the table of a peer that knows the mesh, in any run.
+    /// Whether this node has joined or founded a mesh, and had its subscriptions, in any run.
     is_informed: bool,
-    /// The peers whose tables this node has. Only the first is listed unless it is learning.
-    compared: Vec<NodeId>,
-    /// The peers that were new themselves when this node met them.
-    newcomers: Vec<NodeId>,
-    /// Those of them that are known to be outside the scope.
-    neighbours: Vec<NodeId>,
-    /// The peers that have sent their tables, and were no longer new.
-    established: Vec<NodeId>,
-    /// Whether one of those belongs to this node's scope.
+    /// The result of the last [`assessment`].
+    uncertainty: u32,
+    /// Only the first is listed unless the node is learning.
+    sources: TableSources,
+    /// The members that are known to be outside the scope.
+    outside: Vec<NodeId>,
+    /// Whether the node has the subscriptions of its scope.
     knows_scope: bool,
     /// Whether the node has joined, and so knows the certificates and scopes by which subscriptions are matched.
     has_joined: bool,
     /// Whether a node that has started without seeds is in the middle of its first join.
     is_joining: bool,
-    /// Whether a peer that supports durable subscriptions has been connected.
-    has_peer: bool,
-    has_seeds: bool,
+    /// Whether the node may be its own seed, and has not met a peer that supports durable subscriptions.
+    may_be_first: bool,
 }
 
 /// A guard for the duration of a [late join](Unrouted::begin_join).
 pub(crate) struct Joining<'a>(&'a Unrouted);
 
 impl Unrouted {
-    pub(crate) fn load(
-        ledger: &Ledger,
-        has_seeds: bool,
-        scope_realm: Option<Realm>,
-        is_volatile: bool,
-    ) -> Self {
-        let is_informed = ledger.has_metadata(COMPARED_KEY);
+    pub(crate) fn load(ledger: &Ledger, config: &DurableConfig, is_volatile: bool) -> Self {
+        let has_scope = config.scope.is_some();
+        let realm = config.scope.as_ref().map(|scope| scope.realm()).or(config.realms.iter().next());
         let unrouted = Self {
             is_active: Side::ALL.map(|side| first_queue(ledger, side).is_some().into()),
-            progress: watch::Sender::new(JoinProgress { is_informed, has_seeds, ..JoinProgress::default() }),
-            scope_realm,
+            progress: watch::Sender::new(JoinProgress {
+                is_informed: ledger.has_metadata(COMPARED_KEY),
+                uncertainty: UNCERTAINTY_MAX,
+                may_be_first: config.has_seeds && (is_volatile || !has_scope),
+                ..JoinProgress::default()
+            }),
+            realm: realm.cloned().unwrap_or_default(),
+            has_scope,
             is_volatile,
         };
-        if has_seeds && is_new(ledger) {
+        if config.has_seeds && is_new(ledger) {
             unrouted.activate();
         }
         unrouted
@@ -76,7 +84,7 @@ impl Unrouted {
 
     /// Starts keeping messages, if a node that has never had a peer's table begins to join a mesh.
     pub(crate) fn begin_join(&self, ledger: &Ledger) -> Option<Joining<'_>> {
-        if self.is_active() || !is_new(ledger) || !self.progress.borrow().compared.is_empty() {
+        if self.is_active() || !is_new(ledger) || !self.progress.borrow().sources.0.is_empty() {
             return None;
         }
         self.on_peer();
@@ -87,15 +95,20 @@ impl Unrouted {
 
     fn activate(&self) {
         self.is_active[Side::Mesh as usize].store(true, Release);
-        self.is_active[Side::Scope as usize].fetch_or(self.scope_realm.is_some(), Release);
+        self.is_active[Side::Scope as usize].fetch_or(self.has_scope, Release);
     }
 
     pub(crate) fn is_active(&self) -> bool {
         Side::ALL.into_iter().any(|side| self.is_active_for(side))
     }
 
-    pub(crate) fn is_uninformed(&self) -> bool {
-        self.is_active() && !self.progress.borrow().is_informed
+    /// Returns the uncertainty that this node states in a comparison.
+    pub(crate) fn uncertainty(&self, ledger: &Ledger) -> Option<u32> {
+        match ledger.metadata_at(COMPARED_KEY) {
+            [JOINED] => Some(0),
+            [] if self.is_active() => Some(self.progress.borrow().uncertainty),
+            _ => None,
+        }
     }
 
     pub(crate) fn is_active_for(&self, side: Side) -> bool {
@@ -109,69 +122,61 @@ impl Unrouted {
 
     /// Records a connection to a peer that supports durable subscriptions.
     pub(crate) fn on_peer(&self) {
-        self.progress.send_modify(|progress| progress.has_peer = true);
+        self.progress.send_modify(|progress| progress.may_be_first = false);
     }
 
     /// Records that this node has all announcements of a peer.
-    pub(crate) fn on_compared(&self, ledger: &mut Ledger, peer: NodeId) {
-        self.progress.send_modify(|JoinProgress { compared, .. }| {
-            if compared.is_empty() || (self.is_active() && !compared.contains(&peer)) {
-                compared.push(peer);
-            }
-        });
+    pub(crate) fn on_compared(&self, peer: NodeId, uncertainty: Option<u32>) {
+        if self.is_active() || self.progress.borrow().sources.0.is_empty() {
+            self.progress.send_modify(|progress| progress.sources.insert(peer, uncertainty));
+        }
+    }
+
+    /// Creates the queues of a node that is about to store a peer's announcements. They show after a restart that the known
+    /// subscriptions may not be all.
+    pub(crate) fn persist(&self, ledger: &mut Ledger) {
+        for side in Side::ALL.into_iter().filter(|side| self.is_active_for(*side) && !self.is_volatile) {
+            queue_of(ledger, &self.realm, side);
+        }
+    }
+
+    /// Waits until a new node needs an assessment of sources that differ from `previous`.
+    pub(crate) async fn sources(&self, previous: Option<&TableSources>) -> TableSources {
+        let is_due = |it: &JoinProgress| {
+            let has_begun = it.has_joined || !it.sources.0.is_empty();
+            self.is_active() && !it.is_informed && has_begun && previous != Some(&it.sources)
+        };
+        self.wait_for(&is_due).await;
+        self.progress.borrow().sources.clone()
+    }
+
+    /// Applies an [`assessment`], and returns whether peers need to learn its result.
+    pub(crate) fn assess(
+        &self,
+        ledger: &mut Ledger,
+        me: NodeId,
+        sources: &TableSources,
+        view: JoinView,
+    ) -> bool {
+        if !self.is_active() || ledger.has_metadata(COMPARED_KEY) {
+            return false;
+        }
+        let before = self.uncertainty(ledger);
+        let uncertainty = sources.uncertainty(me, &view);
         // Without a disk, publishers have to wait while the node is learning, which must not need the uplink.
-        match self.scope_realm.as_ref().filter(|_| !self.is_volatile) {
-            None => self.on_informed(ledger),
-            // The queues show after a restart that the known subscriptions may not be all.
-            Some(realm) => {
-                for side in Side::ALL.into_iter().filter(|side| self.is_active_for(*side)) {
-                    queue_of(ledger, realm, side);
-                }
-            }
+        let founds = (view.may_found || self.is_volatile) && !sources.0.is_empty();
+        let is_informed = uncertainty == 0 || founds;
+        if is_informed {
+            ledger.set_metadata(COMPARED_KEY, vec![if uncertainty == 0 { JOINED } else { FOUNDED }]);
         }
-    }
-
-    /// Records that this node has all announcements of a peer that knows the nodes of its own scope.
-    pub(crate) fn on_established_peer(&self, peer: NodeId) {
-        if self.is_active_for(Side::Scope) && !self.progress.borrow().established.contains(&peer) {
-            self.progress.send_modify(|progress| progress.established.push(peer));
-        }
-    }
-
-    /// Records that a peer does not know the subscriptions of its mesh either.
-    pub(crate) fn on_new_peer(&self, peer: NodeId) {
-        if self.is_uninformed() && !self.progress.borrow().newcomers.contains(&peer) {
-            self.progress.send_modify(|progress| progress.newcomers.push(peer));
-        }
-    }
-
-    /// Records the side of a peer whose table this node has.
-    pub(crate) fn on_located(&self, ledger: &mut Ledger, peer: NodeId, side: Side) {
-        // A neighbour may since have taken this node's table for that of the mesh.
-        let is_newcomer =
-            self.progress.borrow().newcomers.contains(&peer) || caught_up(ledger).contains(&peer);
-        if side == Side::Mesh && !is_newcomer {
-            return self.on_informed(ledger);
-        }
-        self.progress.send_modify(|progress| match side {
-            Side::Scope => progress.knows_scope |= progress.established.contains(&peer),
-            Side::Mesh if !progress.neighbours.contains(&peer) => progress.neighbours.push(peer),
-            Side::Mesh => {}
+        self.progress.send_modify(|progress| {
+            progress.is_informed = is_informed;
+            progress.uncertainty = uncertainty;
+            progress.knows_scope |= sources.cover_scope(&view);
+            progress.outside = view.outside;
         });
-    }
-
-    /// Waits until this node has tables without knowing whether one is from outside its scope, and returns their peers.
-    pub(crate) async fn unconfirmed_sources(&self) -> Vec<NodeId> {
-        self.wait_for(&|it| self.is_active() && !it.is_informed && !it.compared.is_empty()).await;
-        self.progress.borrow().compared.clone()
-    }
-
-    pub(crate) fn on_informed(&self, ledger: &mut Ledger) {
-        if self.is_active() && !ledger.has_metadata(COMPARED_KEY) {
-            ledger.set_metadata(COMPARED_KEY, vec![1]);
-            self.progress.send_modify(|progress| progress.is_informed = true);
-            self.finish_if_empty(ledger);
-        }
+        self.finish_if_empty(ledger);
+        self.uncertainty(ledger) != before && self.progress.borrow().sources.has_new_node()
     }
 
     pub(crate) fn on_joined(&self, ledger: &Ledger) {
@@ -203,9 +208,8 @@ impl Unrouted {
 impl JoinProgress {
     /// Returns whether the node knows the subscriptions on one side.
     fn knows(&self, side: Side) -> bool {
-        let is_first_member = self.has_seeds && !self.has_peer;
         let has_table = self.is_informed || (side == Side::Scope && self.knows_scope);
-        self.has_joined && !self.is_joining && (has_table || is_first_member)
+        self.has_joined && !self.is_joining && (has_table || self.may_be_first)
     }
 }
 

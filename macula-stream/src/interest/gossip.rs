@@ -188,7 +188,6 @@ impl<T: Transport> Gossip<T> {
         while self.transport.is_connected(&id) {
             match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
                 Ok(Ok(())) => {
-                    self.shared.unrouted.on_compared(&mut self.shared.store.ledger(), id);
                     self.state.first_comparison.send_replace(FirstComparison::Done);
                     break;
                 }
@@ -210,23 +209,39 @@ impl<T: Transport> Gossip<T> {
         let header = wire::DurableDigest {
             unix_ms: self.shared.message_clock.reference(),
             is_restored: self.shared.collection_secs.load(Relaxed) > 0,
-            is_new: self.shared.unrouted.is_uninformed(),
+            uncertainty: self.uncertainty(),
             ..Default::default()
         };
         let opening = opening(&self.shared.table.lock(), header)?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
-        let Some(theirs) = rx.recv().await? else { return Ok(()) };
+        let Some(theirs) = rx.recv().await? else {
+            self.on_compared(id, header.uncertainty, None);
+            return Ok(());
+        };
         let buckets = covered_buckets(&theirs);
         let (newer, ours) = {
             let table = self.shared.table.lock();
-            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets)?)
+            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets, None)?)
         };
         send(&mut tx, &newer).await?;
         tx.send(ours).await?;
         tx.finish()?;
         let (accepted, _) = self.receive(None, &mut rx).await?;
         self.push_to_peers(accepted.news, Some(id));
+        self.on_compared(id, header.uncertainty, theirs.header::<wire::DurableDigest>()?.uncertainty);
         Ok(())
+    }
+
+    fn uncertainty(&self) -> Option<u32> {
+        self.shared.unrouted.uncertainty(&self.shared.store.ledger())
+    }
+
+    /// Records a comparison in which this node and `peer` have stated these uncertainties.
+    fn on_compared(&self, peer: NodeId, ours: Option<u32>, theirs: Option<u32>) {
+        self.shared.unrouted.on_compared(peer, theirs);
+        if theirs > Some(0) && ours != self.uncertainty() {
+            self.request_comparison(peer);
+        }
     }
 
     /// Serves a push or a comparison.
@@ -249,15 +264,14 @@ impl<T: Transport> Gossip<T> {
             }
             let theirs: wire::DurableDigest = first.header()?;
             self.shared.message_clock.observe(from, theirs.unix_ms, DIGEST_DELAY_MAX);
-            if theirs.is_new {
-                self.shared.unrouted.on_new_peer(from);
-            }
             if theirs.is_restored {
                 self.shared.store.ledger().restored_peers.insert(from);
             }
-            if theirs.sum != self.shared.table.lock().sum() {
+            let uncertainty = self.uncertainty();
+            let is_awaited = theirs.uncertainty > Some(0) && uncertainty.is_some();
+            if is_awaited || theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
-                let ours = digest(&self.shared.table.lock(), buckets)?;
+                let ours = digest(&self.shared.table.lock(), buckets, uncertainty)?;
                 tx.send(ours).await?;
                 let (accepted, theirs) = self.receive(None, rx).await?;
                 self.push_to_peers(accepted.news, Some(from));
@@ -265,9 +279,7 @@ impl<T: Transport> Gossip<T> {
                     self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?, buckets);
                 send(tx, &newer).await?;
             }
-            if !theirs.is_new {
-                self.shared.unrouted.on_established_peer(from);
-            }
+            self.on_compared(from, uncertainty, theirs.uncertainty);
             Ok(tx.finish()?)
         };
         timeout(EXCHANGE_TIMEOUT, served).await.unwrap_or(Err(SessionError::Timeout))
@@ -282,7 +294,10 @@ impl<T: Transport> Gossip<T> {
     ) -> Result<(Accepted, Option<Versions>), SessionError> {
         let mut news = BTreeMap::new();
         let mut lacks_base = false;
-        let mut accept = |received| {
+        let mut accept = |received: Vec<_>| {
+            if !received.is_empty() {
+                self.shared.unrouted.persist(&mut self.shared.store.ledger());
+            }
             let accepted = self.shared.accept(received);
             lacks_base |= accepted.lacks_base;
             news.extend(accepted.news.into_iter().map(|new| (new.owner, new)));
@@ -410,8 +425,8 @@ impl<T: Transport> Gossip<T> {
         rx.recv().await?.map_or(Ok(()), |_| Err(SessionError::Protocol))
     }
 
-    /// Sends this node's clock to all peers, as part of a comparison.
-    pub(crate) fn announce_clock(&self) {
+    /// Sends this node's clock and uncertainty to all peers, as part of a comparison.
+    pub(crate) fn compare_with_all(&self) {
         for peer in self.state.peers.lock().values_mut() {
             peer.needs_comparison |= peer.is_capable;
         }
@@ -455,7 +470,7 @@ fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
     Buckets(differing.map(|at| 1 << at).sum())
 }
 
-fn digest(table: &Table, buckets: Buckets) -> Result<Frame, SessionError> {
+fn digest(table: &Table, buckets: Buckets, uncertainty: Option<u32>) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
     for (key, version) in table.versions(buckets) {
         payload.put_u64(key);
@@ -464,7 +479,7 @@ fn digest(table: &Table, buckets: Buckets) -> Result<Frame, SessionError> {
     if buckets != Buckets::ALL {
         payload.put_u64(buckets.0);
     }
-    digest_frame(table, wire::DurableDigest::default(), payload)
+    digest_frame(table, wire::DurableDigest { uncertainty, ..Default::default() }, payload)
 }
 
 fn digest_frame(table: &Table, header: wire::DurableDigest, payload: Vec<u8>) -> Result<Frame, SessionError> {

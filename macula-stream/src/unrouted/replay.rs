@@ -53,20 +53,19 @@ impl Shared {
 
     /// Returns a side's nodes whose subscriptions are known, and that have yet to catch up.
     fn nodes_behind(&self, side: Side) -> Vec<NodeId> {
-        let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
         let ledger = self.store.ledger();
         let progress = self.unrouted.progress.borrow();
-        let has_joined = progress.has_joined && !progress.is_joining && !progress.compared.is_empty();
+        let has_joined = progress.has_joined && !progress.is_joining && !progress.sources.0.is_empty();
         if !has_joined || !self.unrouted.is_active_for(side) {
             return Vec::new();
         }
         let served = caught_up(&ledger);
         let owners = ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner());
         let mut behind = Vec::new();
-        for node in owners.chain(progress.compared.iter().copied()) {
+        for node in owners.chain(progress.sources.nodes()) {
             let is_known = match side {
-                Side::Scope => scope.has_member(&node),
-                Side::Mesh => progress.neighbours.contains(&node),
+                Side::Scope => self.matcher.boundary.side_of(&node) == Side::Scope,
+                Side::Mesh => progress.outside.contains(&node),
             };
             if is_known && !served.contains(&node) && !behind.contains(&node) {
                 behind.push(node);

@@ -5,11 +5,24 @@ use std::time::Duration;
 
 use macula_proto::Realm;
 use macula_pubsub::{Scope, ScopeRules};
-use macula_stream::{DurableError, UNROUTED_QUEUE};
+use macula_stream::{DurableError, JoinView, UNROUTED_QUEUE};
 use macula_testkit::wait_until;
 use tokio::time::sleep;
 
-use crate::mesh::{Mesh, backlog, id, next, publish, subscribe};
+use crate::mesh::{Mesh, Node, backlog, id, next, publish, subscribe};
+
+/// Takes the place of discovery, for a node whose only seed is `seed` if that is among the members.
+async fn assess(node: &Node, seed: u16, inside: &[u16], outside: &[u16]) {
+    sleep(Duration::from_secs(1)).await;
+    let mut view = JoinView::default();
+    view.inside = inside.iter().copied().map(id).collect();
+    view.outside = outside.iter().copied().map(id).collect();
+    view.has_silent_seed = !inside.contains(&seed) && !outside.contains(&seed);
+    view.seeds.extend((!view.has_silent_seed).then(|| id(seed)));
+    if node.is_learning() {
+        node.assess_sources(&node.sources(None).await, view);
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn early_messages_survive_power_cuts_and_arrive_once_and_in_order() {
@@ -36,6 +49,7 @@ async fn early_messages_survive_power_cuts_and_arrive_once_and_in_order() {
     mesh.connect(2, 1).await;
     publish(&board, "meter", "3").await.unwrap();
     board.set_joined();
+    assess(&board, 1, &[], &[1]).await;
     wait_until("the queue is empty", || !board.is_learning()).await;
     publish(&board, "meter", "4").await.unwrap();
     for expected in ["1", "2", "3", "4"] {
@@ -54,6 +68,7 @@ async fn a_node_remembers_that_its_mesh_has_no_subscriptions() {
     assert!(!mesh.node(1).is_learning(), "it is the first member");
     assert!(mesh.start(2).is_learning());
     mesh.connect(2, 1).await;
+    assess(mesh.node(2), 1, &[], &[1]).await;
     sleep(Duration::from_secs(60)).await;
     mesh.cut_power(2).await;
     assert!(!mesh.start(2).is_learning());
@@ -100,7 +115,7 @@ async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
         mesh.connect(3, 2).await;
         board.set_joined();
         assert_eq!(next(&mut display).await, message);
-        board.locate_source(id(2), true);
+        assess(&board, 9, &[2], &[]).await;
         sleep(Duration::from_secs(60)).await;
         mesh.cut_power(3).await;
     }
@@ -109,8 +124,7 @@ async fn two_new_boards_serve_each_other_and_keep_their_messages_for_a_third() {
     mesh.connect(3, 1).await;
     mesh.connect(3, 2).await;
     board.set_joined();
-    sleep(Duration::from_secs(1)).await;
-    board.locate_source(id(1), true);
+    assess(&board, 9, &[1, 2], &[]).await;
     wait_until("the queue is gone", || backlog(&board, "_unrouted.scope").is_none()).await;
     publish(&board, "sites.van.door", "3").await.unwrap();
     for expected in ["1", "2", "3"] {
@@ -133,15 +147,56 @@ async fn a_new_neighbour_outside_the_scope_does_not_stand_for_the_mesh() {
     for (message, peers) in [("1", &[2][..]), ("2", &[2, 1])] {
         let board = mesh.start(3);
         publish(&board, "sites.van.meter", message).await.unwrap();
-        for peer in peers {
+        for (met, peer) in peers.iter().enumerate() {
             mesh.connect(3, *peer).await;
             sleep(Duration::from_secs(1)).await;
             board.set_joined();
-            board.locate_source(id(*peer), false);
+            assess(&board, 1, &[], &peers[..=met]).await;
             sleep(Duration::from_secs(60)).await;
         }
         assert_eq!(next(&mut display).await, message);
         mesh.cut_power(3).await;
     }
     assert_eq!([next(&mut archive).await, next(&mut archive).await], ["1", "2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chain_of_new_nodes_serves_its_members_and_waits_for_the_server() {
+    let mut mesh = Mesh::new(7);
+    let mut archive = subscribe(&mesh.start(1), "archive", "meter").await;
+    mesh.has_seeds = true;
+    let [hub, board] = [2, 3].map(|n| mesh.start(n));
+    let mut display = subscribe(&hub, "display", "meter").await;
+    mesh.connect(3, 2).await;
+    hub.set_joined();
+    board.set_joined();
+    for reading in 0..10 {
+        publish(&board, "meter", &reading.to_string()).await.unwrap();
+        assess(&hub, 1, &[], &[3]).await;
+        assess(&board, 2, &[], &[2]).await;
+        assert_eq!(next(&mut display).await, reading.to_string());
+    }
+
+    mesh.connect(2, 1).await;
+    assess(&hub, 1, &[], &[1, 3]).await;
+    assess(&board, 2, &[], &[1, 2]).await;
+    for reading in 0..10 {
+        assert_eq!(next(&mut archive).await, reading.to_string());
+    }
+    assert_eq!(backlog(&hub, "display").unwrap().matched, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_nodes_that_list_only_each_other_stop_learning() {
+    let mut mesh = Mesh::new(8);
+    mesh.has_seeds = true;
+    let [one, other] = [1, 2].map(|n| mesh.start(n));
+    mesh.connect(1, 2).await;
+    for _ in 0..5 {
+        assess(&one, 2, &[], &[2]).await;
+        assess(&other, 1, &[], &[1]).await;
+        one.set_joined();
+        other.set_joined();
+    }
+    assert!(!one.is_learning() && !other.is_learning());
 }

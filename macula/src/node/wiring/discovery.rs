@@ -15,6 +15,7 @@ use macula_membership::{Event, EventReceiver, Membership, MembershipError};
 use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
 use macula_pubsub::Scope;
+use macula_stream::JoinView;
 use macula_transport::{AddressBook, AnyTransport, PeerInfo, Target, Transport as _};
 use macula_trust::Ticket;
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const DURABLE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for which joining then waits until messages go straight to those subscriptions.
 const REPLAY_TIMEOUT: Duration = Duration::from_millis(300);
+/// Interval at which a new node checks whether further seeds have answered.
+const ASSESSMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time to wait for a peer to acknowledge that this node is leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,8 +83,46 @@ impl Discovery {
         &self.joiner.mesh().core
     }
 
-    pub(crate) fn seed_nodes(&self) -> Option<Vec<NodeId>> {
-        self.joiner.seed_nodes()
+    /// Tells a new node's outbox about its seeds and the other members, until that has the mesh's subscriptions. Never returns.
+    async fn assess_sources(&self) {
+        let core = self.core();
+        loop {
+            let sources = core.durable.sources(None).await;
+            if let Some(scope) = &core.scope {
+                // The outbox copies its messages only for the nodes that are members by now.
+                scope.review_claimants(core).await;
+            }
+            let mut events = core.membership.subscribe();
+            core.durable.assess_sources(&sources, self.join_view());
+            tokio::select! {
+                _ = core.durable.sources(Some(&sources)) => {}
+                Ok(_) = events.recv() => {}
+                () = sleep_until(Instant::now() + ASSESSMENT_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn join_view(&self) -> JoinView {
+        let core = self.core();
+        let me = core.transport.local().id;
+        let mut view = JoinView::default();
+        view.seeds = self.joiner.seed_nodes();
+        view.has_silent_seed = self.joiner.has_silent_seed();
+        let mut is_server = view.seeds.contains(&me) || (view.seeds.is_empty() && !view.has_silent_seed);
+        for member in core.membership.members().iter() {
+            if member.id() == me {
+                is_server |= member
+                    .network()
+                    .is_some_and(|it| it.reachability == Reachability::Public && it.site.is_none());
+            } else if core.scope.as_ref().is_some_and(|scope| scope.is_claimed_by(member)) {
+                view.inside.push(member.id());
+            } else {
+                view.outside.push(member.id());
+            }
+        }
+        // A server whose seed was never installed would otherwise keep all its sites waiting.
+        view.may_found = is_server && core.scope.is_none();
+        view
     }
 
     /// Runs the join loop until `stop` is cancelled.
@@ -93,7 +134,11 @@ impl Discovery {
                 self.core().durable.set_joined();
             }
         };
-        tokio::join!(self.joiner.clone().run(stop.clone()), stop.run_until_cancelled(report_arrival));
+        let report = async { tokio::join!(report_arrival, self.assess_sources()) };
+        tokio::select! {
+            () = self.joiner.clone().run(stop) => {}
+            _ = report => {}
+        }
     }
 
     /// Makes one attempt to join through the seed `addr`.

@@ -22,7 +22,7 @@ use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
 use macula_trust::{NodeStatus, StatusSource};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -38,9 +38,6 @@ use crate::node::wiring::discovery::Discovery;
 
 /// How long a joining node waits for the records of the other members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Interval at which a new node checks whether it has met a node outside its scope.
-const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a new node waits for the certificate of another node in its scope. It may have expired.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -147,37 +144,19 @@ impl ScopeMember {
         }
     }
 
-    /// Tells a new node's outbox on which side of the boundary the sources of its durable subscriptions are. Never returns.
-    async fn confirm_sources(&self, discovery: &Discovery) {
-        let core = discovery.core();
-        let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
-        let is_outside = |member: &Member| ScopeTag::of(member).map(|tag| tag.identity) != own;
-        loop {
-            let sources = core.durable.unconfirmed_sources().await;
-            let mut events = core.membership.subscribe();
-            let _ = timeout(CERTIFICATE_TIMEOUT, self.claimants_certified(core)).await;
-            let members = core.membership.members();
-            // The outbox copies its messages only for the nodes that are members by now.
-            self.review(core);
-            let seeds = discovery.seed_nodes().unwrap_or_default();
-            for source in members.iter().filter(|it| sources.contains(&it.id())) {
-                core.durable.locate_source(source.id(), !is_outside(source));
-                // All nodes of a mesh may be new. They then share a list of seeds, or the sites join through a server.
-                if seeds.contains(&source.id()) && (is_outside(source) || seeds.contains(&self.me)) {
-                    core.durable.confirm_source();
-                }
-            }
-            if let Ok(Err(_)) = timeout(SOURCE_POLL_INTERVAL, events.recv()).await {
-                sleep(SOURCE_POLL_INTERVAL).await;
-            }
-        }
+    /// Returns whether a node's tag names this scope.
+    pub(crate) fn is_claimed_by(&self, member: &Member) -> bool {
+        ScopeTag::of(member).map(|tag| tag.identity) == ScopeTag::parse(&self.tag).map(|tag| tag.identity)
     }
 
-    /// Waits for the certificates of the nodes whose subscriptions claim this scope.
-    async fn claimants_certified(&self, core: &Core) {
-        while core.durable.scope_claimants().iter().any(|id| self.has_fitting_certificate(id).is_none()) {
-            sleep(SOURCE_POLL_INTERVAL).await;
-        }
+    /// Waits for the certificates of the nodes whose subscriptions claim this scope, and updates the members.
+    pub(crate) async fn review_claimants(&self, core: &Core) {
+        let mut certificates = self.trust_store.subscribe();
+        let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
+        while core.durable.scope_claimants().iter().any(|id| self.has_fitting_certificate(id).is_none())
+            && matches!(timeout_at(deadline, certificates.changed()).await, Ok(Ok(())))
+        {}
+        self.review(core);
     }
 
     /// Serves a stream that starts with `DHT_MIRROR`. It can arrive before the sender's tag.
@@ -192,13 +171,8 @@ impl ScopeMember {
     }
 
     pub(crate) async fn run(self: Arc<Self>, discovery: Arc<Discovery>, stop: CancellationToken) {
-        let work = async {
-            tokio::join!(
-                self.follow_members(discovery.core()),
-                self.confirm_sources(&discovery),
-                self.finish_migration(&discovery)
-            )
-        };
+        let work =
+            async { tokio::join!(self.follow_members(discovery.core()), self.finish_migration(&discovery)) };
         stop.run_until_cancelled(work).await;
     }
 

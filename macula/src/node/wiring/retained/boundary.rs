@@ -15,7 +15,7 @@ use macula_proto::{Name, Realm, UnixMillis};
 use macula_pubsub::{StoredValueReader, StoredValueSigner};
 
 use crate::node::core::{Core, PeerView};
-use crate::node::wiring::scope::{ScopeMember, ScopeTag};
+use crate::node::wiring::scope::ScopeMember;
 
 struct ValueBoundary {
     member: Arc<ScopeMember>,
@@ -64,8 +64,7 @@ impl ValueBoundary {
             return true;
         }
         // A new board has never met the one that it replaces.
-        let own = ScopeTag::parse(&member.tag).map(|tag| tag.identity);
-        let claims = |it: &Member| it.id() == id && ScopeTag::of(it).map(|tag| tag.identity) == own;
+        let claims = |it: &Member| it.id() == id && member.is_claimed_by(it);
         let has_claimed = || {
             peer_view.membership.members().iter().any(claims)
                 || peer_view.membership.gone_members().iter().any(claims)

@@ -1,0 +1,127 @@
+//! Decides whether a new node has the durable subscriptions of its mesh.
+//!
+//! A table is only as complete as its sender's knowledge, so each comparison states the sender's *uncertainty*:
+//!
+//! | Sender | Uncertainty |
+//! |---|---|
+//! | It has the table of an established node outside its scope | 0 |
+//! | One of its seeds has yet to answer | [`UNCERTAINTY_MAX`] |
+//! | All its seeds have answered | One less than the highest among them |
+//! | It has founded its mesh, or runs an older release | None. It counts as established only where it is a seed |
+//!
+//! New nodes that list only each other therefore count down to zero, while those behind a cut uplink do not.
+
+use macula_proto::NodeId;
+
+/// The uncertainty of a node that may be cut off, which is also the length of the longest chain of seeds that waits with it.
+pub(crate) const UNCERTAINTY_MAX: u32 = 8;
+
+/// The peers whose tables of subscriptions a new node has, each with its uncertainty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TableSources(pub(super) Vec<(NodeId, Option<u32>)>);
+
+/// A new node's knowledge of the other nodes.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct JoinView {
+    /// The nodes that have answered at its seeds, possibly including itself.
+    pub seeds: Vec<NodeId>,
+    /// Whether any seed has yet to answer.
+    pub has_silent_seed: bool,
+    /// The members of its scope.
+    pub inside: Vec<NodeId>,
+    /// All other members.
+    pub outside: Vec<NodeId>,
+    /// Whether the node founds a mesh with its first peer, instead of waiting for an established one.
+    pub may_found: bool,
+}
+
+impl TableSources {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.0.iter().map(|(node, _)| *node)
+    }
+
+    pub(super) fn insert(&mut self, node: NodeId, uncertainty: Option<u32>) {
+        match self.0.iter_mut().find(|(known, _)| *known == node) {
+            // Concurrent comparisons can end out of order, and an established node stays so.
+            Some((_, known)) => *known = if *known == Some(0) { *known } else { uncertainty },
+            None => self.0.push((node, uncertainty)),
+        }
+    }
+
+    /// Returns whether a peer is new too, and may be waiting for this node.
+    pub(super) fn has_new_node(&self) -> bool {
+        self.0.iter().any(|(_, uncertainty)| *uncertainty > Some(0))
+    }
+
+    /// Returns whether an established member of the scope has revealed all the others.
+    pub(super) fn cover_scope(&self, view: &JoinView) -> bool {
+        self.0.iter().any(|(node, uncertainty)| *uncertainty <= Some(0) && view.inside.contains(node))
+    }
+
+    /// Returns the uncertainty of the node `me`.
+    pub(super) fn uncertainty(&self, me: NodeId, view: &JoinView) -> u32 {
+        let has_seeds = view.has_silent_seed || !view.seeds.is_empty();
+        let mut highest = 0;
+        for (node, uncertainty) in &self.0 {
+            let is_seed = !has_seeds || view.seeds.contains(node);
+            let is_outside = view.outside.contains(node);
+            if is_outside && uncertainty.map_or(is_seed, |it| it == 0) {
+                return 0;
+            }
+            if is_seed {
+                let is_member = is_outside || view.inside.contains(node);
+                highest = highest.max(if is_member { uncertainty.unwrap_or(0) } else { UNCERTAINTY_MAX });
+            }
+        }
+        let lacks_table = match has_seeds {
+            true => view.seeds.iter().any(|seed| *seed != me && self.nodes().all(|node| node != *seed)),
+            false => self.0.is_empty(),
+        };
+        if view.has_silent_seed || lacks_table {
+            return UNCERTAINTY_MAX;
+        }
+        highest.min(UNCERTAINTY_MAX).saturating_sub(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ME: NodeId = NodeId::from_bytes([0; 32]);
+    const SIBLING: NodeId = NodeId::from_bytes([1; 32]);
+    const NEIGHBOUR: NodeId = NodeId::from_bytes([2; 32]);
+
+    fn assess(source: (NodeId, Option<u32>), seeds: &[NodeId], has_silent_seed: bool) -> u32 {
+        let view = JoinView {
+            seeds: seeds.to_vec(),
+            has_silent_seed,
+            inside: vec![SIBLING],
+            outside: vec![NEIGHBOUR],
+            may_found: false,
+        };
+        TableSources(vec![source]).uncertainty(ME, &view)
+    }
+
+    #[test]
+    fn only_an_established_node_outside_the_scope_replaces_a_silent_seed() {
+        assert_eq!(assess((NEIGHBOUR, Some(0)), &[], true), 0);
+        assert_eq!(assess((NEIGHBOUR, Some(1)), &[NEIGHBOUR], true), UNCERTAINTY_MAX);
+        assert_eq!(assess((SIBLING, Some(0)), &[SIBLING], true), UNCERTAINTY_MAX);
+    }
+
+    #[test]
+    fn a_founder_or_an_older_release_counts_only_as_a_seed() {
+        assert_eq!(assess((NEIGHBOUR, None), &[], true), UNCERTAINTY_MAX);
+        assert_eq!(assess((NEIGHBOUR, None), &[NEIGHBOUR], true), 0);
+        assert_eq!(assess((SIBLING, None), &[SIBLING], false), 0);
+        assert_eq!(assess((SIBLING, None), &[], false), 0, "without seeds, every peer is one");
+    }
+
+    #[test]
+    fn the_uncertainty_falls_by_one_once_all_seeds_have_sent_their_tables() {
+        assert_eq!(assess((SIBLING, Some(3)), &[ME, SIBLING], false), 2);
+        assert_eq!(assess((SIBLING, Some(3)), &[SIBLING, NEIGHBOUR], false), UNCERTAINTY_MAX);
+    }
+}
