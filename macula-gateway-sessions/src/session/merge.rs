@@ -118,6 +118,10 @@ impl SessionState {
         }
         // A replica may have missed the release of an identifier. A resent message is then published again under its id.
         self.exchanges.restore(seen.iter().copied().filter(|_| record.is_first_hand()), &record.exchanges);
+        // A gateway that has joined during an outage does not know that another one is absent.
+        if found.iter().any(|snapshot| snapshot.may_have_rival) {
+            self.exchanges.doubt();
+        }
         // The gateway to which the client last connected has its latest ids, even after it has handed the session over.
         let claim = record.claim();
         let latest =

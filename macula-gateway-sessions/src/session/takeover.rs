@@ -181,6 +181,7 @@ impl Sessions {
     /// Returns a snapshot of a session whose client has connected to `to`, and keeps the session as a replica.
     pub(crate) fn hand_over(&self, to: NodeId, name: &SessionName) -> Option<Snapshot> {
         let session = self.known(name)?;
+        let may_have_rival = self.replication().is_cut_off();
         let mut state = session.state.lock();
         if state.disconnect() {
             self.moves().record(name, to);
@@ -197,7 +198,7 @@ impl Sessions {
             state.subscriptions.age();
         }
         let dropped = state.queue.remember().shortfall().clone();
-        let mut snapshot = Snapshot { dropped, ..state.snapshot() };
+        let mut snapshot = Snapshot { dropped, may_have_rival, ..state.snapshot() };
         snapshot.record.subscriptions = state.record().subscriptions;
         if let Decision::Follow(_) = state.ownership.on_take(to, self.replication().uptime()) {
             state.become_replica(Standing::Owner);

@@ -44,6 +44,9 @@ pub(crate) struct Snapshot {
     #[serde(default, skip_serializing)]
     pub(crate) shortfall: LegacyShortfall,
     pub seen: Vec<u16>,
+    /// Whether an unreachable gateway may have finished the exchanges in `seen`. Only set in a handover.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_have_rival: bool,
     /// Keys of recently completed messages.
     pub done: Vec<u64>,
     #[serde(default)]

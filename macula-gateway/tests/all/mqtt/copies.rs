@@ -95,6 +95,31 @@ async fn a_subscription_from_the_other_side_of_a_partition_survives_with_its_mes
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_gateway_that_joins_during_an_outage_does_not_take_a_new_message_for_a_resent_one() {
+    const TOGGLE: &[u8] = b"\0\x03n/0\0\x07\0toggle";
+    let sites = Sites::new(10);
+    let [old, absent] = sites.start().await;
+    let mut lamp = subscriber(&old, persistent("lamp")).await;
+    let mut switch = persistent("switch").to(&old).await;
+    sleep(10 * SECOND).await;
+    switch.send(0x34, TOGGLE).await;
+    assert_eq!(switch.next().await[0], 0x50);
+    expect(&mut lamp, 0..1).await;
+    drop(switch);
+    // The other gateways cannot tell whether the client has released its identifier at this one.
+    sites.mesh.crash(absent).await;
+    sleep(MINUTE).await;
+    let new = sites.mesh.gateway(sites.builder(2)).await;
+    sleep(MINUTE).await;
+
+    let mut switch = persistent("switch").to(&new).await;
+    assert!(switch.has_session());
+    switch.send(0x34, TOGGLE).await;
+    assert_eq!(switch.next().await[0], 0x50);
+    expect(&mut lamp, 0..1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replica_fills_the_holes_of_its_queue_on_disk_in_order() {
     let sites = Sites::new(4);
     let [replica, owner] = sites.start().await;
