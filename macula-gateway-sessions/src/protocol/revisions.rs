@@ -13,6 +13,9 @@ use crate::lazy_box::Empty;
 /// Number of authors above which those without a current subscription are forgotten.
 const AUTHORS_MAX: usize = 8;
 
+/// Time allowed for a client with a new session to repeat its subscriptions. Each can take seconds during an outage.
+const RESUBSCRIBE_GRACE_MS: u64 = 30_000;
+
 /// The identity of one SUBSCRIBE: a random author, and its count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revision(u32, u32);
@@ -77,10 +80,12 @@ impl Revisions {
     }
 
     /// Returns whether this copy has to add a subscription of the copy `other`. A client that was given a new session has
-    /// repeated the earlier subscriptions that it still wants.
-    pub(crate) fn lacks(&self, revision: Option<Revision>, other: &Self) -> bool {
+    /// repeated the earlier subscriptions that it still wants, unless that session has only just begun. It then inherits
+    /// all of them, because their backlogs would be discarded before the client could ask for them.
+    pub(crate) fn lacks(&self, revision: Option<Revision>, other: &Self, unix_ms: u64) -> bool {
+        let may_resubscribe = unix_ms.abs_diff(self.since) < RESUBSCRIBE_GRACE_MS && !self.has_unsubscribed;
         revision.is_some_and(|revision| !self.has_seen(revision))
-            && other.until >= self.since
+            && (other.until >= self.since || may_resubscribe)
             && !SessionBug::DropSubscriptions.is_planted()
     }
 
@@ -123,6 +128,20 @@ impl Revisions {
 mod tests {
     use super::*;
 
+    const LATER: u64 = 2 * RESUBSCRIBE_GRACE_MS;
+
+    #[test]
+    fn a_new_session_inherits_the_subscriptions_that_its_client_has_had_no_time_to_repeat() {
+        let mut old = Revisions::since(5);
+        let unrepeated = Some(old.issue(5, 1));
+        let mut new = Revisions::since(1_000);
+        new.issue(1_000, 2);
+        assert!(new.lacks(unrepeated, &old, 3_000));
+        assert!(!new.lacks(unrepeated, &old, LATER));
+        new.record_unsubscribe();
+        assert!(!new.lacks(unrepeated, &old, 3_000));
+    }
+
     #[test]
     fn a_replica_lacks_only_the_subscriptions_that_it_has_missed() {
         let mut owner = Revisions::since(5);
@@ -130,10 +149,10 @@ mod tests {
         let mut replica = Revisions::since(5);
         replica.observe(first, 5);
         replica.observe(last, 5);
-        assert!(!replica.lacks(Some(first), &owner) && replica.lacks(Some(missed), &owner));
-        assert!(!Revisions::since(6).lacks(Some(missed), &owner), "the client has started anew");
+        assert!(!replica.lacks(Some(first), &owner, LATER) && replica.lacks(Some(missed), &owner, LATER));
+        assert!(!Revisions::since(6).lacks(Some(missed), &owner, LATER), "the client has started anew");
         replica.merge(&owner, std::iter::empty());
-        assert!(!replica.lacks(Some(missed), &owner));
+        assert!(!replica.lacks(Some(missed), &owner, LATER));
     }
 
     #[test]

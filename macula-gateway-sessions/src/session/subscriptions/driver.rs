@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use macula::authorization::{Principal, Right};
 use macula::pubsub::durable::Series;
+use macula_gateway_clients::clock::unix_millis;
 use macula_gateway_clients::namespace::Namespace;
 
 use super::{Changes, Provenance, Subscribed};
@@ -89,7 +90,8 @@ impl SessionState {
         let listed: BTreeSet<Place> =
             record.subscriptions().map(|subscription| subscription.place()).collect();
         let is_unseen = |it: &Subscribed| {
-            record.revisions.as_ref().is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions))
+            let revisions = record.revisions.as_ref();
+            revisions.is_some_and(|revisions| revisions.lacks(it.revision, &self.revisions, unix_millis()))
         };
         let ended = self
             .subscriptions
@@ -124,7 +126,7 @@ impl SessionState {
             let is_absent = saved
                 .read()
                 .is_some_and(|subscription| self.subscriptions.get(&subscription.place()).is_none());
-            if is_absent && self.revisions.lacks(saved.revision, revisions) {
+            if is_absent && self.revisions.lacks(saved.revision, revisions, unix_millis()) {
                 self.subscribe_too(saved, Provenance::Earlier, changes);
             }
         }
