@@ -235,6 +235,12 @@ impl Ownership {
         self.is_owner() && self.connected_at >= Some(since)
     }
 
+    /// Returns the claim to [report](Self::on_claim) after an outage. It has the epoch of the client's last connection,
+    /// because the higher one of a takeover would displace that connection.
+    pub fn connection_claim(&self) -> Claim {
+        Claim { epoch: self.connection_epoch(), ..self.claim }
+    }
+
     /// Makes this gateway the owner. `latest` is the highest epoch that any gateway has reported.
     pub fn acquire(&mut self, latest: Epoch) {
         self.role = Role::Owner;
@@ -508,6 +514,18 @@ mod tests {
         let mut restored = Ownership::unconfirmed(claim(5, 2), false);
         assert_eq!(restored.on_record(RIVAL, rival.claim(), Duration::ZERO), Decision::Nothing);
         assert!(!rival.owns_since(restored.query(Duration::ZERO).unwrap()));
+    }
+
+    #[test]
+    fn a_mistaken_takeover_is_not_reported_as_a_later_connection() {
+        let now = Duration::ZERO;
+        let mut former = Ownership::default();
+        former.connected(claim(5, 0).epoch, None, now);
+        let mut home = Ownership::default();
+        home.connected(claim(9, 0).epoch, None, now);
+        assert_eq!(former.on_record(RIVAL, home.claim(), now), Decision::Follow(Leftover::Keep));
+        assert_eq!(former.review(|_| Duty::Succeed, false, now), Decision::TakeOver);
+        assert_eq!(home.on_claim(RIVAL, former.connection_claim(), true, now), Decision::Nothing);
     }
 
     #[test]

@@ -218,7 +218,7 @@ impl Sessions {
         let since = self.replication().uptime().saturating_sub(age_max);
         let claim = |session: Arc<Session>| {
             let state = session.state.lock();
-            let claim = state.ownership.claim();
+            let claim = state.ownership.connection_claim();
             state
                 .ownership
                 .has_connected_since(since)

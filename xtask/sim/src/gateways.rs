@@ -206,7 +206,7 @@ impl Gateways {
             let since = due.connections.map(|age| uptime.saturating_sub(age));
             let session =
                 self.session(at).filter(|it| since.is_some_and(|since| it.has_connected_since(since)));
-            if let Some(claim) = session.map(Ownership::claim) {
+            if let Some(claim) = session.map(Ownership::connection_claim) {
                 self.decide(other, |session, now| session.on_claim(id(at), claim, true, now));
             }
             if let Some(period) = due.request.filter(|_| self.session(at).is_some()) {
