@@ -424,6 +424,24 @@ fn a_lost_disk_excuses_only_a_will_that_no_other_gateway_had() {
 }
 
 #[test]
+fn a_full_disk_excuses_a_will_only_if_it_is_lost_first_and_has_no_replica() {
+    // The device is connected to gateway 2 from 15 s to 26 s.
+    let lost = |full_until_secs, without_replicas| {
+        let status = vec![("dev", Event::Status { gateway: 0, payload: Some("online".to_owned()) })];
+        let device = [connect("dev", 2, Presence::Clean), wait(10), close("dev")].concat();
+        let history = History {
+            full_disks: vec![(2, Duration::from_secs(20)..=Duration::from_secs(full_until_secs))],
+            without_replicas,
+            ..persistent(&[deliver(&[1, 2, 3]), device, wait(60), status])
+        };
+        kinds(&with_outage(history, Cause::DiskLost, 2, 40..50))
+    };
+    assert!(lost(45, vec![2]).is_empty());
+    assert_eq!(lost(30, vec![2]), [Kind::WrongStatus]);
+    assert_eq!(lost(45, vec![]), [Kind::WrongStatus]);
+}
+
+#[test]
 fn a_connected_device_is_offline_only_if_a_gateway_that_missed_it_has_lost_its_disk() {
     let lost = |isolated_gateway, isolated_secs, payload: Option<&str>| {
         let status = vec![("dev", Event::Status { gateway: 0, payload: payload.map(str::to_owned) })];

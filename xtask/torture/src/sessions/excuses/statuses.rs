@@ -25,6 +25,8 @@ impl Limits<'_> {
     fn has_lost_will(&self, connection: &Connection) -> bool {
         let history = self.history;
         let Connection { gateway, from, until, .. } = *connection;
+        // A gateway cannot publish a will while its own disk is full.
+        let sent_at = history.next_transfer(gateway, gateway, until, Duration::ZERO);
         let mut losses = history.data_losses().filter(|it| {
             it.stops(gateway) && from <= it.from && history.undone_since(it) <= until + TRANSIT_TIME
         });
@@ -34,7 +36,7 @@ impl Limits<'_> {
                 let period = self.last_contact(gateway, replica, loss.from)..=loss.until;
                 history.data_losses().any(|it| it.stops(replica) && period.contains(&it.from))
             };
-            self.facts.gateways.iter().all(|other| *other == gateway || has_missed(*other, until))
+            self.facts.gateways.iter().all(|other| *other == gateway || has_missed(*other, sent_at))
                 && self.may_be_all_replicas(gateway, |replica| {
                     has_missed(replica, from) || has_forgotten(replica)
                 })
