@@ -73,6 +73,9 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(100);
 /// Maximum wait for a durable subscription that makes no progress, for example because the disk is full.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Longest delay before a lookup of outdated values is repeated.
+const REPAIR_DELAY_MAX: Duration = Duration::from_secs(4);
+
 /// Queue limits for messages that await routing. `session/overflow.rs` handles the loss of QoS 1 and 2 messages.
 const FEED: SubscribeOptions = SubscribeOptions {
     filter: None,
@@ -436,8 +439,25 @@ impl Router {
 
     /// Looks up the retained values for an active subscription.
     pub(crate) async fn retained(&self, pattern: &Pattern) -> Result<Arc<RetainedValues>, Error> {
-        let look_up = || self.namespace.retained(&self.node, &self.feed, pattern);
-        self.look_ups.find(pattern, &self.known_values, look_up).await
+        self.look_ups.find(pattern, &self.known_values, || self.current_values(pattern)).await
+    }
+
+    /// Looks up retained values. After an outage, waits for the store to catch up with the messages that are already routed.
+    async fn current_values(&self, pattern: &Pattern) -> Result<macula::pubsub::RetainedLookup, Error> {
+        let mut delay = CATCH_UP_TIME;
+        loop {
+            let found = self.namespace.retained(&self.node, &self.feed, pattern).await?;
+            let is_outdated = {
+                let known = self.known_values.lock();
+                known.is_receiving_backlog() && found.values.iter().any(|value| known.is_overtaken(value))
+            };
+            // The clients of a site must not wait for its uplink. A refresh corrects their values.
+            if !is_outdated || delay > REPAIR_DELAY_MAX || self.node.operator().scope().is_some() {
+                return Ok(found);
+            }
+            sleep(delay).await;
+            delay *= 2;
+        }
     }
 }
 

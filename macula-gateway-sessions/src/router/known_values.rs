@@ -104,6 +104,8 @@ struct Fingerprint {
     sequence: u64,
     /// Hash of the payload. Several gateways may publish a will or a QoS 2 message, and each stores its own copy.
     payload: Option<u64>,
+    /// The time of publication, or zero if that is unknown.
+    time: UnixMillis,
 }
 
 /// The subscribers to which a message is routed.
@@ -191,6 +193,7 @@ impl KnownValues {
             epoch: message.epoch,
             sequence: message.sequence,
             payload: self.payload_hash(message),
+            time: message.time.map_or(UnixMillis(0), |time| time.at),
         });
         let at = self.now();
         let Some(state) = self.track(topic) else { return };
@@ -207,6 +210,15 @@ impl KnownValues {
         if subscribers != Subscribers::Live {
             state.durable = delivered;
         }
+    }
+
+    /// Returns whether a backlog has just brought a later message than a stored `value`, which the store is about to get too.
+    pub(super) fn is_overtaken(&self, value: &Message) -> bool {
+        let last = self.topics.get(&self.hasher.hash_one(&value.topic)).and_then(|state| state.durable);
+        let last = last.filter(|last| last.path == DeliveryPath::Backlog && last.at.elapsed() < SETTLE_TIME);
+        last.and_then(|last| last.value).is_some_and(|last| {
+            value.published_at < Some(last.time) && last.payload != self.payload_hash(value)
+        })
     }
 
     /// Records the values that a new subscription receives, and returns the time of its lookup.
