@@ -84,6 +84,8 @@ impl Capabilities {
     pub const DURABLE_AMENDMENTS: Self = Self(256);
     /// The node reports which shards of shared state a search can skip.
     pub const SHARD_SURVEYS: Self = Self(512);
+    /// The node takes a retained value from the message that sets it.
+    pub const ATTACHED_VALUES: Self = Self(1024);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
@@ -94,7 +96,8 @@ impl Capabilities {
         .with(Self::DURABLE)
         .with(Self::LARGE_MESSAGES)
         .with(Self::DURABLE_AMENDMENTS)
-        .with(Self::SHARD_SURVEYS);
+        .with(Self::SHARD_SURVEYS)
+        .with(Self::ATTACHED_VALUES);
 
     /// Returns the union of both sets.
     #[must_use]

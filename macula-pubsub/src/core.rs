@@ -26,7 +26,7 @@ use crate::scope::Scope;
 use crate::sealed::Sealed;
 use crate::send::link::LinkLimits;
 use crate::send::plan::Plan;
-use crate::{Pattern, Payload, PublishError};
+use crate::{Outbox, Pattern, Payload, PublishError};
 
 pub(crate) struct Core<T: Transport, D: Directory> {
     pub(crate) transport: T,
@@ -49,6 +49,7 @@ pub(crate) struct Core<T: Transport, D: Directory> {
     pub(crate) tasks: TaskTracker,
     /// Store for retained values. If unset, they are stored in the directory.
     pub(crate) shared: OnceLock<Shared>,
+    pub(crate) outbox: OnceLock<Box<dyn Outbox>>,
 }
 
 impl<T: Transport, D: Directory> Core<T, D> {
@@ -85,6 +86,7 @@ impl<T: Transport, D: Directory> Core<T, D> {
             dedup: Arc::default(),
             tasks: TaskTracker::new(),
             shared: OnceLock::new(),
+            outbox: OnceLock::new(),
             transport,
             gate_generation: AtomicU64::new(gate.generation()),
             gate,

@@ -122,6 +122,7 @@ mod memory;
 mod message;
 mod metrics;
 mod options;
+mod outbox;
 mod pubsub;
 mod retain;
 mod scope;
@@ -162,6 +163,7 @@ pub use metrics::{
     RefuseReason,
 };
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions, WhenFull};
+pub use outbox::{AttachedMessage, Outbox, ReceiptSender};
 pub use pubsub::{LiveCopy, PubSub};
 pub use retain::digest::PayloadDigest;
 pub use retain::entries::{RetainedEntries, RetainedEntry};

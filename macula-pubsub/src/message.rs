@@ -412,8 +412,8 @@ impl Content {
             acknowledge: number.map_or(0, |AckNumber(number)| number),
             retained: self.retained_as,
             places: positions,
-            number: 0,
             outbox_position: self.outbox_position.clone(),
+            ..wire::Publish::default()
         }
     }
 }

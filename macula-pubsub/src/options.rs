@@ -288,6 +288,8 @@ pub(crate) struct SendOptions {
     pub(crate) options: PublishOptions,
     /// Sequence number of the retained value with the same content, or 0 if there is none.
     pub(crate) retained_as: u64,
+    /// See [`SendContext::outbox_index`](crate::SendContext::outbox_index).
+    pub(crate) outbox_index: u64,
     /// Whether each node must report the outcome.
     pub(crate) is_acknowledged: bool,
     /// Whether to send only if all subscribers are known; see
@@ -305,6 +307,7 @@ impl From<PublishOptions> for SendOptions {
         Self {
             options,
             retained_as: 0,
+            outbox_index: 0,
             is_acknowledged: false,
             is_to_all: false,
             skips_silent: false,

@@ -172,6 +172,11 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.inner.inbox.observe_headers(observer);
     }
 
+    /// Lets acknowledged messages carry their entries in `outbox`. Call it once, before use.
+    pub fn set_outbox(&self, outbox: impl crate::Outbox) {
+        let _ = self.inner.core.outbox.set(Box::new(outbox));
+    }
+
     /// Sets a callback for each [`LiveCopy`] that this node sends or receives, which must not block. Call it once, before use.
     pub fn observe_live_copies(&self, observer: impl Fn(LiveCopy<'_>) + Send + Sync + 'static) {
         // Only the first call takes effect.
@@ -277,6 +282,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             () = inner.retainer.announcer().maintain() => {}
             () = inner.sweep() => {}
             () = inner.inbox.send_acks() => {}
+            () = inner.inbox.release_delayed_acks() => {}
             () = inner.trees.maintain_trees() => {}
             () = inner.retainer.maintain_legacy() => {}
         }

@@ -1,5 +1,6 @@
 //! Retained values: the last message of each topic, stored for later subscribers.
 
+pub(crate) mod attached;
 mod copy;
 pub(crate) mod digest;
 pub(crate) mod entries;

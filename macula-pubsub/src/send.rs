@@ -5,7 +5,7 @@
 //!     └ plan.rs                lists the remote (`interest/`) and local recipients
 //!         └ dispatch.rs        numbers the message and hands it to the recipients
 //!             ├ link.rs        lane and send queue of one peer
-//!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, traced.rs
+//!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, attachments.rs, traced.rs
 //!   scope_first.rs, uplink.rs  serve a scope at once, and the rest of the mesh in the background
 //!   outdated.rs                peers that cannot receive long topics or large payloads
 //!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
@@ -13,6 +13,7 @@
 //! ```
 
 pub(crate) mod acknowledged;
+mod attachments;
 mod batch;
 pub(crate) mod context;
 pub(crate) mod dispatch;

@@ -8,11 +8,12 @@
 //! Message order is preserved.
 
 use bytes::Bytes;
-use macula_proto::{Frame, NodeId, Realm};
+use macula_proto::{Frame, Name, NodeId, Realm};
 use macula_transport::Transport;
 
 use super::codec::{Decode as _, DecodeError};
 use super::message::{Message, WATCH_REQUEST};
+use super::sealed::sealed_id;
 use super::service::{RealmState, SharedState};
 
 /// Maximum number of messages in a verification batch.
@@ -60,6 +61,20 @@ impl<T: Transport> SharedState<T> {
             held.incoming.len() >= HELD_MAX || held.bytes >= HELD_BYTES_MAX
         };
         is_full && self.on_pause()
+    }
+
+    /// Verifies and stores a peer's [export](Self::unsent_export).
+    pub fn on_sealed(&self, from: NodeId, realm: &Realm, name: &Name, value: Bytes) {
+        let Some(realm_state) = self.inner.realms.get(realm) else { return };
+        let Some(written) = self.inner.proofs.get().and_then(|proofs| proofs.written(realm, name, &value))
+        else {
+            realm_state.replica.lock().refuse(from);
+            return;
+        };
+        let bytes = value.len();
+        let message =
+            Message::Changed { id: sealed_id(name), change: written.to_change(value), is_forwarded: false };
+        self.dispatch(Incoming { from, realm: realm.clone(), message, bytes });
     }
 
     /// Processes the buffered messages. Returns whether there were any.

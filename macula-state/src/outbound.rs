@@ -76,6 +76,7 @@ impl<T: Transport> SharedState<T> {
             () = stop.cancelled() => {}
             _ = work => {}
         }
+        self.inner.realms.values().for_each(|realm_state| realm_state.replica.lock().peers.flush());
         let last = async {
             tokio::join!(self.save_all(), self.send_all(&mut tasks));
             // Send the acknowledgements for what was just saved.

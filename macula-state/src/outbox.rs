@@ -97,6 +97,15 @@ impl Outbox {
         true
     }
 
+    /// Returns the value of a register's queued delta.
+    pub(crate) fn queued_value(&self, id: &ObjectId) -> Option<&bytes::Bytes> {
+        self.changes.get(id)?.change.register()?.raw()
+    }
+
+    pub(crate) fn remove_change(&mut self, id: &ObjectId) {
+        self.bytes -= self.changes.remove(id).map_or(0, |queued| queued.bytes);
+    }
+
     /// Queues a `Missed` message, which makes the peer resynchronize.
     pub(crate) fn miss(&mut self) {
         self.bytes += if self.has_missed { 0 } else { 16 };

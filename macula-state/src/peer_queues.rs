@@ -25,6 +25,8 @@ pub(crate) struct PeerQueues {
     peers: BTreeMap<NodeId, Peer>,
     /// Peers with queued messages.
     ready: BTreeSet<NodeId>,
+    /// Peers whose queued messages wait for another one, or for the next tick.
+    deferred: BTreeSet<NodeId>,
     /// Total size of all queued and in-flight messages, in bytes.
     pub(crate) queued: usize,
     random: StdRng,
@@ -80,7 +82,14 @@ impl Peer {
 
 impl PeerQueues {
     pub(crate) const fn new(random: StdRng) -> Self {
-        Self { peers: BTreeMap::new(), ready: BTreeSet::new(), queued: 0, random, now: Timestamp::ZERO }
+        Self {
+            peers: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            deferred: BTreeSet::new(),
+            queued: 0,
+            random,
+            now: Timestamp::ZERO,
+        }
     }
 
     pub(crate) const fn set_time(&mut self, now: Timestamp) {
@@ -186,6 +195,25 @@ impl PeerQueues {
     /// Returns whether expensive replies to a peer must wait until the outboxes have drained.
     pub(crate) fn is_full(&self, node: &NodeId) -> bool {
         self.queued >= QUEUED_BYTES_MAX || self.peers.get(node).is_some_and(|peer| peer.outbox.is_full())
+    }
+
+    pub(crate) fn is_ready(&self, node: &NodeId) -> bool {
+        self.ready.contains(node)
+    }
+
+    /// Keeps a peer's queued messages until another is posted, or they are [flushed](Self::flush).
+    pub(crate) fn defer(&mut self, node: NodeId) {
+        if self.ready.remove(&node) {
+            self.deferred.insert(node);
+        }
+    }
+
+    pub(crate) fn flush(&mut self) {
+        while let Some(node) = self.deferred.pop_first() {
+            if self.peers.get(&node).is_some_and(|peer| peer.outbox.bytes() > 0) {
+                self.ready.insert(node);
+            }
+        }
     }
 
     /// Returns the peers with queued messages.

@@ -224,6 +224,13 @@ impl Replica {
         let change = Delta::of_register(register.clone());
         let is_news = self.is_news(id, &change);
         let is_own = register.stamp().author() == Some(author(&self.me));
+        // The message that sets the value may carry it to the replica.
+        let deferred = self.follows.upstream_of(&self.placement, id).filter(|replica| {
+            is_own
+                && !register.is_tombstone()
+                && !self.placement.is_mine(id.shard())
+                && !self.peers.is_ready(replica)
+        });
         if register.is_tombstone() {
             // An older value must not outlast its tombstone on the disk.
             self.table.set_register(id, register);
@@ -233,6 +240,9 @@ impl Replica {
         self.note(id);
         // The author sends its value to the replicas. If it fails first, this node's next comparison does.
         self.spread(id, &change, None, !is_own);
+        if let Some(replica) = deferred {
+            self.peers.defer(replica);
+        }
         self.follows.mark_unreplicated(id);
         self.follows.keep_track(&mut self.peers, &self.placement, &self.table, now, id);
         if is_news {
@@ -523,6 +533,7 @@ impl Replica {
     /// Runs the periodic work. Call it about once a second with the live nodes that replicate shared state.
     pub(crate) fn tick(&mut self, now: Now, members: &[ReplicaNode]) {
         self.update_placement(now, members);
+        self.peers.flush();
         while let Some((from, id, change)) = self.wall_clock.pop_due(now.unix) {
             if self.placement.is_live(&from) || self.peers.get(&from).is_some() {
                 // The sender may have corrected its clock and dropped the value since, so request its current

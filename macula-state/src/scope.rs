@@ -13,7 +13,8 @@ mod dating;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Access, Action, Realm, UnixMillis};
+use bytes::Bytes;
+use macula_proto::{Access, Action, Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -81,6 +82,33 @@ impl<T: Transport> SharedState<T> {
             values.extend(own_value(id, &entry.object));
         }
         Ok((values, is_current))
+    }
+
+    /// Returns a value that this node has just exported, and the replica that needs it. The caller may pass it to
+    /// [`on_sealed`](Self::on_sealed) there, over the connection to that node. Otherwise it is sent within a second.
+    pub fn unsent_export(&self, realm: &Realm, name: &Name) -> Option<(NodeId, Bytes)> {
+        let sides = self.sides().filter(|sides| sides.boundary().realm() == realm)?;
+        let replica = sides.mesh.replica.lock();
+        let id = sealed_id(name);
+        let peer =
+            replica.follows.upstream_of(&replica.placement, &id).filter(|it| !replica.peers.is_ready(it))?;
+        Some((peer, replica.peers.get(&peer)?.outbox.queued_value(&id)?.clone()))
+    }
+
+    /// Sends an [unsent export](Self::unsent_export) now, unless the caller has `sent` it.
+    pub fn release_export(&self, name: &Name, peer: NodeId, sent: Option<&Bytes>) {
+        let Some(sides) = self.sides() else { return };
+        let peers = &mut sides.mesh.replica.lock().peers;
+        let id = sealed_id(name);
+        let queued = peers.get(&peer).and_then(|peer| peer.outbox.queued_value(&id));
+        // A request to confirm the value may have been queued since.
+        if sent.is_some() && queued == sent && !peers.is_ready(&peer) {
+            peers.post(peer, |outbox| outbox.remove_change(&id));
+            peers.defer(peer);
+        } else {
+            peers.flush();
+            self.inner.to_send.notify_one();
+        }
     }
 
     /// Returns whether this node has all the values that it watches.

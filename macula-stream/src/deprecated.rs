@@ -1,12 +1,18 @@
 //! The former names of methods.
 
 use macula_proto::Realm;
-use macula_pubsub::{Group, Pattern};
+use macula_pubsub::{Group, LiveCopy, Pattern};
 use macula_transport::Transport;
 
 use crate::{Durable, DurableError, DurableSubscription};
 
 impl<T: Transport> Durable<T> {
+    #[deprecated(since = "0.4.0", note = "has no effect: pass `outbox` to `PubSub::set_outbox`")]
+    #[doc(hidden)]
+    pub fn live_copy_observer(&self) -> impl Fn(LiveCopy<'_>) + Send + Sync + use<T> {
+        |_| {}
+    }
+
     #[deprecated(since = "0.2.0", note = "renamed to `set_proxy_patterns`")]
     #[doc(hidden)]
     pub async fn set_gateway_patterns(

@@ -11,6 +11,7 @@
 //! Each subscription has its own stream. A subscriber whose queue is full ends the stream instead of leaving
 //! data unread, which would use up the flow control window of the whole connection.
 
+mod attach;
 mod barrier;
 mod batch;
 mod merge;

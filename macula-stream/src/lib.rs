@@ -39,6 +39,7 @@
 //! This crate must not depend on SWIM, the directory or Raft.
 
 mod access;
+mod attached;
 mod backlog;
 mod boundary;
 mod clock;
@@ -54,7 +55,6 @@ pub mod fuzzing;
 mod groups;
 mod inspection;
 mod interest;
-mod live_copies;
 mod maintenance;
 mod message;
 mod metrics;

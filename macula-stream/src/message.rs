@@ -93,8 +93,13 @@ pub(crate) fn reduce_lifetime(encoded: &mut Bytes, waited: Duration) {
     *encoded = [time, &message.encode_to_vec()].concat().into();
 }
 
+/// Returns the time of an encoded message, if it has one.
+pub(crate) fn time_of(encoded: &[u8]) -> Option<PublicationTime> {
+    PublicationTime::from_wire(prost::encoding::decode_varint(&mut encoded.strip_prefix(&[TIME_KEY])?).ok()?)
+}
+
 /// Splits an encoded message after its time. The first part is empty if it has none.
-pub(crate) fn split_time(encoded: &[u8]) -> (&[u8], &[u8]) {
+fn split_time(encoded: &[u8]) -> (&[u8], &[u8]) {
     let last_byte =
         encoded.strip_prefix(&[TIME_KEY]).and_then(|varint| varint.iter().position(|byte| *byte < 0x80));
     encoded.split_at(last_byte.map_or(0, |at| at + 2))

@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::boundary::Side;
 use crate::groups::message_id;
 use crate::interest::Matches;
-use crate::live_copies;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
@@ -37,6 +36,8 @@ pub struct Recorded {
     /// The encoded [`OutboxPosition`](crate::OutboxPosition) for the message's live copies, or empty if it was
     /// not queued for a proxy.
     pub position: Bytes,
+    /// The value for [`SendContext::outbox_index`](macula_pubsub::SendContext::outbox_index).
+    pub index: u64,
     /// Number of other nodes for which the message was queued.
     pub peers: usize,
     /// Number of local subscriptions for which the message was queued.
@@ -162,6 +163,7 @@ impl Shared {
 
         let mut owners = Vec::new();
         let mut local = 0;
+        let mut index = 0;
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
             let Some(reader @ Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else {
                 continue;
@@ -169,18 +171,15 @@ impl Shared {
             match destination.remote_owner() {
                 Some(owner) => {
                     owners.push(owner);
+                    let is_next = barriers.is_empty() && destination.inherited.is_empty();
                     if destination.definition.is_proxy() {
                         // Zero makes the proxy wait for the durable copy.
-                        let is_next = barriers.is_empty() && destination.inherited.is_empty();
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
-                        // The live copy of a retained message has to wait until the value is stored.
-                        if message.is_acknowledged
-                            && !message.is_retained
-                            && reader.queued_bytes() <= live_copies::BACKLOG_BYTES_MAX
-                            && let Some(stream) = self.live_copies.stream(self.me, owner)
-                        {
-                            stream.expect(tag.offset.index);
-                        }
+                    }
+                    if let Some(entry) = entry.as_ref().filter(|_| message.is_acknowledged && is_next)
+                        && self.attached.reserve(&owner, tag.reader, reader, entry)
+                    {
+                        index = entry.index;
                     }
                     self.wake_forwarder(tag.reader);
                 }
@@ -218,6 +217,7 @@ impl Shared {
             is_repeated,
             wait_max,
             position,
+            index,
             peers,
             local,
             dropped,

@@ -12,7 +12,7 @@ use macula_proto::wire::{self, DurableAction};
 use macula_proto::{
     Clock, Events, Frame, FrameKind, Gate, Liveness, Name, NodeId, PublicationTime, Realm, Signer, Verifier,
 };
-use macula_pubsub::{DurableOptions, Group, LiveCopy, Pattern, SubscribeOptions, WhenFull};
+use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -20,12 +20,12 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Authorizer;
+use crate::attached::AttachedStreams;
 use crate::boundary::{Boundary, Side};
 use crate::clock::{MeshClock, MessageClock};
 use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions, find_subscription};
-use crate::live_copies::LiveCopies;
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
 use crate::unrouted::{JoinView, TableSources, Unrouted};
@@ -37,7 +37,7 @@ use crate::{
 /// The durable delivery service of one node. Cheap to clone; clones share their state.
 #[derive(Clone)]
 pub struct Durable<T: Transport> {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     gossip: Gossip<T>,
     transport: T,
 }
@@ -89,7 +89,7 @@ pub(crate) struct Shared {
     pub(crate) is_proxy_restored: AtomicBool,
     pub(crate) group_backlogs: GroupBacklogs,
     /// Locked after the ledger.
-    pub(crate) live_copies: Arc<LiveCopies>,
+    pub(crate) attached: AttachedStreams,
     pub(crate) mark_timeouts: MarkTimeouts,
     /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
     /// invited again once it does.
@@ -151,7 +151,7 @@ impl<T: Transport> Durable<T> {
             series: Mutex::default(),
             is_proxy_restored: AtomicBool::new(false),
             group_backlogs,
-            live_copies: Arc::default(),
+            attached: AttachedStreams::default(),
             mark_timeouts: MarkTimeouts::default(),
             refused_batches: Mutex::default(),
             needs_forwarder: Notify::new(),
@@ -163,12 +163,6 @@ impl<T: Transport> Durable<T> {
         });
         shared.matcher.rebuild(&shared.store.ledger(), &shared.realms);
         Ok(Self { gossip: Gossip::new(transport.clone(), shared.clone()), shared, transport })
-    }
-
-    /// Returns the callback for [`PubSub::observe_live_copies`](macula_pubsub::PubSub::observe_live_copies). With it, the
-    /// payload of a message for a proxy crosses the network once instead of twice.
-    pub fn live_copy_observer(&self) -> impl Fn(LiveCopy<'_>) + Send + Sync + use<T> {
-        self.shared.live_copies.clone().observer(self.shared.me)
     }
 
     /// Attaches a consumer to a local durable subscription, creating the subscription if it does not exist.

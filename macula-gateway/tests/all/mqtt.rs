@@ -20,6 +20,7 @@ mod outages;
 mod policy;
 mod probe;
 mod properties;
+mod readings;
 mod replacement;
 mod restarts;
 mod retirement;

@@ -36,6 +36,9 @@ impl SharedState {
 
     forward! {
         cache_sealed(realm: &Realm, name: &Name, bytes: usize) -> ();
+        unsent_export(realm: &Realm, name: &Name) -> Option<(NodeId, Bytes)>;
+        release_export(name: &Name, peer: NodeId, sent: Option<&Bytes>) -> ();
+        on_sealed(from: NodeId, realm: &Realm, name: &Name, value: Bytes) -> ();
         is_cut_off(realm: &Realm) -> bool;
         events() -> &Events;
         end_handover() -> ();

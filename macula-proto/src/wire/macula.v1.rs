@@ -426,6 +426,13 @@ pub struct Publish {
     /// as DurableMessage.time; only in an acknowledged message with `outbox_position` or `groups`
     #[prost(uint64, tag = "18")]
     pub time: u64,
+    /// an AttachedEntries, in place of a DURABLE_BATCH; only in an acknowledged message
+    #[prost(bytes = "bytes", tag = "19")]
+    pub attached_entries: ::prost::bytes::Bytes,
+    /// The message's KeptValue.value, in place of a delta of shared state. Its Retained lacks fields 1 to 6 and 9, which are
+    /// those of this message, with `retained` as the sequence number.
+    #[prost(bytes = "bytes", tag = "20")]
+    pub attached_value: ::prost::bytes::Bytes,
 }
 /// The position of a message among its publisher's messages in one tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3046,7 +3053,7 @@ pub struct DurableOpen {
     /// `owner_version + 1` of the receiver's latest ADOPT that the publisher has applied
     #[prost(uint64, tag = "5")]
     pub adoption: u64,
-    /// the publisher's current run, if that has queued an entry; zero with a predecessor
+    /// the publisher's current run; zero with a predecessor
     #[prost(fixed64, tag = "6")]
     pub run: u64,
     /// the ordinal before that run's first entry, which a restore may have set back
@@ -3078,9 +3085,40 @@ pub struct DurableStored {
     /// in the invitation: the subscriber's clock, if it trusts that
     #[prost(uint64, tag = "3")]
     pub unix_ms: u64,
-    /// in the invitation: entries may be abridged
+    /// only set by release 0.3: entries may be abridged
     #[prost(bool, tag = "4")]
     pub keeps_live_copies: bool,
+    /// in the invitation: the random id by which attached entries name this stream; zero: none may
+    #[prost(fixed32, tag = "5")]
+    pub stream: u32,
+}
+/// Publish.attached_entries: the entries that the message also is. As the payload of PUBLISHED: those that are on disk.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AttachedEntries {
+    /// at most 16 in a PUBLISH
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<AttachedEntry>,
+    /// DurableEntry.sequence, in the run that DurableOpen names
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AttachedEntry {
+    /// DurableStored.stream
+    #[prost(fixed32, tag = "1")]
+    pub stream: u32,
+    /// DurableEntry.ordinal; an acknowledgement covers all lower ones
+    #[prost(uint64, tag = "2")]
+    pub ordinal: u64,
+    /// DurableMessage.time; zero: Publish.time
+    #[prost(uint64, tag = "3")]
+    pub time: u64,
+    /// as in DurableBatch
+    #[prost(uint64, tag = "4")]
+    pub sent_ms: u64,
+    /// in an acknowledgement: as the payload of DURABLE_STORED
+    #[prost(bytes = "bytes", tag = "5")]
+    pub tally: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DurableEntry {
@@ -3105,7 +3143,7 @@ pub struct DurableEntry {
     /// it was stored both for an adopted gateway and for the receiver
     #[prost(bool, tag = "7")]
     pub is_shared: bool,
-    /// `message` lacks fields 1 to 4 and 7, which are those of the PUBLISH with this position
+    /// only between nodes of release 0.3: `message` lacks the fields of its PUBLISH
     #[prost(bool, tag = "8")]
     pub is_abridged: bool,
 }

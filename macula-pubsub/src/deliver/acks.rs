@@ -2,14 +2,21 @@
 //!
 //! A publisher numbers each message that requires an acknowledgement. The receiving node records the outcome
 //! for each number, so that it can acknowledge a retransmission without delivering it twice.
+//!
+//! If the message is also [stored](crate::Outbox::store), its outcome and its receipts share one frame. Whichever is ready first
+//! is delayed for the other, but only briefly, so that neither a slow subscriber nor a slow disk holds up both.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use bytes::Bytes;
 use macula_proto::{NodeId, wire};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::ReceiptSender;
 use crate::deliver::receipt::Outcome;
 use crate::message::AckNumber;
 
@@ -22,6 +29,12 @@ const PUBLISHERS_MAX: usize = 1_024;
 /// Maximum number of acknowledgements per frame.
 const BATCH_MAX: usize = 512;
 
+/// Size of a publisher's unsent receipts at which further ones are dropped. It then sends those entries again.
+const RECEIPTS_BYTES_MAX: usize = 64 * 1024;
+
+/// Minimum wait for the other half of an acknowledgement. The maximum is twice as long.
+const ACK_DELAY: Duration = Duration::from_millis(25);
+
 /// Recorded outcomes and unsent acknowledgements for all publishers.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
@@ -30,6 +43,16 @@ pub(crate) struct Acks {
     /// Publishers that have unsent acknowledgements but no sending task. Contains no duplicates.
     to_notify: Mutex<VecDeque<NodeId>>,
     settled: Notify,
+    /// Publishers that have half of an acknowledgement waiting.
+    delayed: Mutex<VecDeque<NodeId>>,
+    has_delayed: Notify,
+}
+
+/// A guard for the time in which the outbox stores a message.
+struct Storing {
+    acks: Arc<Acks>,
+    publisher: NodeId,
+    number: AckNumber,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +63,9 @@ struct PublisherAcks {
     /// Outcome of each message, or `None` while subscriptions are still processing it.
     numbers: BTreeMap<AckNumber, Option<Outcome>>,
     unsent: VecDeque<(AckNumber, Outcome)>,
+    /// The messages that the outbox is storing, in the order of their arrival.
+    storing: VecDeque<AckNumber>,
+    receipts: Vec<u8>,
     /// Whether a task is sending acknowledgements to this publisher, or is about to.
     is_sending: bool,
     last_active: u64,
@@ -128,9 +154,55 @@ impl Acks {
         if entry.unsent.len() < REMEMBERED_MAX {
             entry.unsent.push_back((number, outcome));
         }
-        if !std::mem::replace(&mut entry.is_sending, true) {
-            self.to_notify.lock().push_back(publisher);
-            self.settled.notify_one();
+        let is_complete = !entry.storing.contains(&number);
+        self.schedule(publisher, entry, is_complete);
+    }
+
+    /// Has a publisher's acknowledgements sent, at once if one `is_complete`.
+    fn schedule(&self, publisher: NodeId, entry: &mut PublisherAcks, is_complete: bool) {
+        if entry.is_sending || (entry.unsent.is_empty() && entry.receipts.is_empty()) {
+            return;
+        }
+        entry.is_sending = is_complete;
+        let (queue, signal) =
+            if is_complete { (&self.to_notify, &self.settled) } else { (&self.delayed, &self.has_delayed) };
+        let mut queue = queue.lock();
+        if queue.back() != Some(&publisher) {
+            queue.push_back(publisher);
+            signal.notify_one();
+        }
+    }
+
+    /// Delays the acknowledgement of `number` until the result is dropped.
+    pub(crate) fn begin_storing(self: &Arc<Self>, publisher: NodeId, number: AckNumber) -> ReceiptSender {
+        if let Some(entry) = self.publishers.lock().get_mut(&publisher) {
+            entry.storing.push_back(number);
+        }
+        let storing = Storing { acks: self.clone(), publisher, number };
+        Arc::new(move |receipt| storing.add(receipt))
+    }
+
+    /// Has incomplete acknowledgements sent after [`ACK_DELAY`]. Never returns.
+    pub(crate) async fn release_delayed(&self) {
+        loop {
+            self.has_delayed.notified().await;
+            let count = self.delayed.lock().len();
+            tokio::time::sleep(ACK_DELAY).await;
+            self.release(count);
+        }
+    }
+
+    pub(crate) fn release_all(&self) {
+        self.release(usize::MAX);
+    }
+
+    fn release(&self, count: usize) {
+        let mut publishers = self.publishers.lock();
+        for _ in 0..count {
+            let Some(publisher) = self.delayed.lock().pop_front() else { break };
+            if let Some(entry) = publishers.get_mut(&publisher) {
+                self.schedule(publisher, entry, true);
+            }
         }
     }
 
@@ -145,12 +217,12 @@ impl Acks {
         }
     }
 
-    /// Takes the next batch of acknowledgements for `publisher`. The sending task must stop once this returns
+    /// Takes the next batch of acknowledgements and receipts for `publisher`. The sending task must stop once this returns
     /// `None`.
-    pub(crate) fn next_batch(&self, publisher: NodeId) -> Option<wire::PublishAcks> {
+    pub(crate) fn next_batch(&self, publisher: NodeId) -> Option<(wire::PublishAcks, Bytes)> {
         let mut publishers = self.publishers.lock();
         let entry = publishers.get_mut(&publisher)?;
-        if entry.unsent.is_empty() {
+        if entry.unsent.is_empty() && entry.receipts.is_empty() {
             entry.is_sending = false;
             return None;
         }
@@ -166,7 +238,7 @@ impl Acks {
                 Outcome::Forgotten => acks.forgotten.push(number),
             }
         }
-        Some(acks)
+        Some((acks, std::mem::take(&mut entry.receipts).into()))
     }
 
     /// Discards unsent acknowledgements for an unreachable publisher, which will retransmit.
@@ -175,6 +247,29 @@ impl Acks {
             entry.unsent.clear();
             entry.is_sending = false;
         }
+    }
+}
+
+impl Storing {
+    fn add(&self, receipt: &[u8]) {
+        if let Some(entry) = self.acks.publishers.lock().get_mut(&self.publisher)
+            && entry.receipts.len() < RECEIPTS_BYTES_MAX
+        {
+            entry.receipts.extend_from_slice(receipt);
+            self.acks.schedule(self.publisher, entry, false);
+        }
+    }
+}
+
+impl Drop for Storing {
+    fn drop(&mut self) {
+        let mut publishers = self.acks.publishers.lock();
+        let Some(entry) = publishers.get_mut(&self.publisher) else { return };
+        if let Some(at) = entry.storing.iter().position(|number| *number == self.number) {
+            entry.storing.remove(at);
+        }
+        let is_complete = entry.numbers.get(&self.number) != Some(&None);
+        self.acks.schedule(self.publisher, entry, is_complete);
     }
 }
 
@@ -211,7 +306,7 @@ mod tests {
         assert_eq!(status(1), AckStatus::Settled(Outcome::Taken));
         acks.settle(PUBLISHER, 7, AckNumber(1), Outcome::Taken);
         assert_eq!(acks.try_next_to_notify(), None, "a sender is already active");
-        assert_eq!(acks.next_batch(PUBLISHER).unwrap().taken, [1, 1]);
+        assert_eq!(acks.next_batch(PUBLISHER).unwrap().0.taken, [1, 1]);
         assert_eq!(acks.next_batch(PUBLISHER), None);
         acks.open(PUBLISHER, 7, AckNumber(4));
         acks.settle_quietly(PUBLISHER, AckNumber(4), Outcome::Forgotten);
@@ -219,8 +314,33 @@ mod tests {
         acks.settle(PUBLISHER, 7, AckNumber(2), Outcome::NoSubscriber);
         acks.give_up(PUBLISHER);
         acks.settle(PUBLISHER, 7, AckNumber(3), Outcome::Lagged);
-        let acks = acks.next_batch(PUBLISHER).unwrap();
+        let (acks, _) = acks.next_batch(PUBLISHER).unwrap();
         assert_eq!(read(&acks).collect::<Vec<_>>(), [(AckNumber(3), Outcome::Lagged)]);
+    }
+
+    #[test]
+    fn an_outcome_and_its_receipt_share_a_frame_unless_one_is_late() {
+        let acks = Arc::new(Acks::default());
+        let sent = || {
+            let (header, receipts) = acks.next_batch(acks.try_next_to_notify()?)?;
+            assert_eq!(acks.next_batch(PUBLISHER), None);
+            Some((header.taken, receipts))
+        };
+        let [first, second] = [1, 2].map(|number| {
+            acks.open(PUBLISHER, 7, AckNumber(number));
+            acks.begin_storing(PUBLISHER, AckNumber(number))
+        });
+        acks.settle(PUBLISHER, 7, AckNumber(1), Outcome::Taken);
+        assert_eq!(sent(), None);
+        first(b"one");
+        drop(first);
+        assert_eq!(sent(), Some((vec![1], "one".into())));
+
+        second(b"two");
+        drop(second);
+        assert_eq!(sent(), None);
+        acks.release_all();
+        assert_eq!(sent(), Some((vec![], "two".into())));
     }
 
     #[test]

@@ -18,8 +18,11 @@ use super::mailbox::{Mailbox, ToWake};
 use super::receipt::{Outcome, Tracker};
 use super::run::Run;
 use super::window::{Verdict, Window};
+use crate::AttachedMessage;
 use crate::core::Core;
 use crate::message::{AckNumber, Content, Headers, Incoming};
+use crate::metrics::RefuseReason;
+use crate::retain::attached;
 
 /// Maximum pause for subscribers that have kept up so far. It covers a time slice of the operating system's scheduler.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(5);
@@ -98,6 +101,35 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         let groups_missed = scope.groups.len().saturating_sub(delivery.groups);
         self.core.metrics.group_missed.inc_by(groups_missed as u64);
         delivery
+    }
+
+    /// Passes a message's attached outbox `entries` and retained `value` to their stores, which check its publisher's rights.
+    pub(super) fn store_attachments(
+        &self,
+        Incoming { content, number, .. }: &Incoming,
+        entries: &Bytes,
+        value: Bytes,
+    ) {
+        if let Some(shared) = self.core.shared.get().filter(|_| !value.is_empty()) {
+            match attached::restore(content, value) {
+                Some(value) => {
+                    shared.values.receive(content.publisher, &content.realm, &content.topic, value)
+                }
+                None => self.core.metrics.refuse(RefuseReason::Malformed),
+            }
+        }
+        if let Some((outbox, number)) = self.core.outbox.get().zip(*number).filter(|_| !entries.is_empty()) {
+            let message = AttachedMessage {
+                publisher: content.publisher,
+                attachment: entries,
+                topic: &content.topic,
+                payload: &content.payload,
+                is_retained: content.retained_as > 0,
+                outbox_position: &content.outbox_position,
+                time: content.time,
+            };
+            outbox.store(message, self.acks.begin_storing(content.publisher, number));
+        }
     }
 
     /// Queues the remaining messages of `run` in one step, if they need no special handling and every
@@ -180,16 +212,22 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         }
     }
 
+    /// See [`Acks::release_delayed`].
+    pub(crate) fn release_delayed_acks(&self) -> impl Future<Output = ()> {
+        self.acks.release_delayed()
+    }
+
     /// Starts sending all acknowledgements that are currently queued.
     pub(crate) fn flush_acks(self: &Arc<Self>) {
+        self.acks.release_all();
         while let Some(publisher) = self.acks.try_next_to_notify() {
             self.core.tasks.spawn(boxed(self.clone().send_acks_to(publisher)));
         }
     }
 
     async fn send_acks_to(self: Arc<Self>, publisher: NodeId) {
-        while let Some(acks) = self.acks.next_batch(publisher) {
-            let frame = Frame::new(FrameKind::PUBLISHED, &acks, Bytes::new());
+        while let Some((acks, receipts)) = self.acks.next_batch(publisher) {
+            let frame = Frame::new(FrameKind::PUBLISHED, &acks, receipts);
             let sent = async {
                 let lane = self.core.transport.lane(publisher, LaneId::CONTROL).await.ok()?;
                 lane.send(frame.ok()?).await.ok()

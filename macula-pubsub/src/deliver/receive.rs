@@ -68,7 +68,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         frame: Frame,
         aliases: &mut TopicAliases,
     ) -> Result<(), RefuseReason> {
-        let header: wire::Publish = frame.header().map_err(|_| RefuseReason::Malformed)?;
+        let mut header: wire::Publish = frame.header().map_err(|_| RefuseReason::Malformed)?;
+        let entries = std::mem::take(&mut header.attached_entries);
+        let value = std::mem::take(&mut header.attached_value);
         let sequence = header.sequence;
         let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
         let mut other = None;
@@ -76,6 +78,11 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let payload = frame.into_payload();
         if is_series && (!cached.incoming.is_plain() || payload.len() > SERIES_BYTES_MAX) {
             return Err(RefuseReason::Malformed);
+        }
+        if !is_series && (!entries.is_empty() || !value.is_empty()) {
+            cached.incoming.content.payload.bytes = payload.clone();
+            self.inbox.store_attachments(&cached.incoming, &entries, value);
+            cached.incoming.content.payload.bytes = Bytes::new();
         }
         if let Err(reason) =
             cached.permit.check(&*self.core.gate, || self.core.check_incoming(&cached.incoming.content))
@@ -127,6 +134,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(super) fn on_acks(&self, from: NodeId, frame: &Frame) -> Result<(), RefuseReason> {
         let acks: wire::PublishAcks = frame.header().map_err(|_| RefuseReason::Malformed)?;
         if acks.epoch == self.core.epoch {
+            if let Some(outbox) = self.core.outbox.get().filter(|_| !frame.payload().is_empty()) {
+                outbox.on_receipts(from, frame.payload().clone());
+            }
             let link = self.core.routes.link(&Contact { id: from, addrs: Vec::new() });
             read(&acks).for_each(|(number, outcome)| link.acknowledge(number, outcome));
         }

@@ -77,6 +77,18 @@ pub trait LastValues: Send + Sync + 'static {
         false
     }
 
+    /// Returns a topic's value and the node that needs it, if the store has left it for the topic's message to carry. The
+    /// caller must then call [`release_unsent`](Self::release_unsent).
+    fn unsent(&self, _realm: &Realm, _topic: &Name) -> Option<(NodeId, Bytes)> {
+        None
+    }
+
+    /// Lets the store send a topic's [unsent](Self::unsent) value to `peer` itself, unless it is the `sent` one.
+    fn release_unsent(&self, _realm: &Realm, _topic: &Name, _peer: NodeId, _sent: Option<&Bytes>) {}
+
+    /// Verifies and stores a value that a peer's message has carried.
+    fn receive(&self, _from: NodeId, _realm: &Realm, _topic: &Name, _value: Bytes) {}
+
     /// Returns the time by which values are stamped and expire, if the store has a clock of its own.
     fn time(&self) -> Option<UnixMillis> {
         None

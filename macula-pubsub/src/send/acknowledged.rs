@@ -186,7 +186,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let timeout = if is_to_all { within } else { within.min(self.core.config.lookup_timeout) };
         let skips_silent = context.on_miss.is_some();
         let omits_groups = !context.skipped_groups.is_empty() || context.id_for_groups.is_some();
-        let terms = SendOptions { is_acknowledged: true, is_to_all, skips_silent, omits_groups, ..terms };
+        let outbox_index = context.outbox_index;
+        let terms = SendOptions {
+            is_acknowledged: true,
+            is_to_all,
+            skips_silent,
+            omits_groups,
+            outbox_index,
+            ..terms
+        };
         if let Some(scope) = self.scope_to_serve_first(&route, context) {
             let sent =
                 boxed(self.send_scope_first(scope, route, payload, terms, context, now + within)).await?;

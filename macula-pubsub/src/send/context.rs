@@ -18,6 +18,8 @@ pub struct SendContext {
     /// The value of [`Envelope::outbox_position`](crate::Envelope::outbox_position) for an acknowledged
     /// message.
     pub outbox_position: Bytes,
+    /// The index of an acknowledged message in the [`Outbox`](crate::Outbox), or 0 if it has nothing to attach.
+    pub outbox_index: u64,
     /// The value of [`Envelope::time`](crate::Envelope::time) for an acknowledged message.
     pub time: Option<PublicationTime>,
     /// If set, an acknowledged publish does not wait for unresponsive nodes. Their copies are retransmitted in
@@ -62,6 +64,7 @@ impl SendContext {
     pub(crate) const fn is_empty(&self) -> bool {
         !self.turn.is_in_sequence()
             && self.outbox_position.is_empty()
+            && self.outbox_index == 0
             && self.time.is_none()
             && self.on_miss.is_none()
             && self.skipped_groups.is_empty()

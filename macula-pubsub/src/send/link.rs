@@ -63,6 +63,8 @@ struct State {
     numbers: Option<u32>,
     /// Whether the peer on the current lane lacks [`Capabilities::LARGE_MESSAGES`].
     is_outdated: bool,
+    /// Whether it has [`Capabilities::ATTACHED_VALUES`].
+    takes_values: bool,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     /// Frames to resend on each new connection until they are acknowledged or abandoned.
@@ -148,6 +150,7 @@ impl Link {
             lanes: 0,
             numbers: None,
             is_outdated: false,
+            takes_values: false,
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             unacked: BTreeMap::new(),
@@ -166,6 +169,12 @@ impl Link {
     /// Returns whether the peer is connected and lacks [`Capabilities::LARGE_MESSAGES`].
     pub(crate) fn is_outdated(&self) -> bool {
         self.state.lock().has_outdated_peer()
+    }
+
+    /// Returns whether frames go straight to the lane of a peer with [`Capabilities::ATTACHED_VALUES`].
+    pub(crate) fn takes_attached_values(&self) -> bool {
+        let state = self.state.lock();
+        state.takes_values && state.lane.is_some() && !state.draining
     }
 
     /// Returns the number of bytes queued here and in the lane, or `None` if there is no lane.
@@ -435,6 +444,7 @@ impl Link {
                 self.resend_unacked(&lane, is_outdated).await.ok()?;
                 let mut state = self.state.lock();
                 state.is_outdated = is_outdated;
+                state.takes_values = capabilities.contains(Capabilities::ATTACHED_VALUES);
                 state.lane = Some(lane.clone());
                 state.lanes += 1;
                 state.numbers = capabilities.contains(Capabilities::NUMBERED_TOPICS).then_some(0);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use macula_dht::Directory;
-use macula_proto::{Frame, NodeId};
+use macula_proto::{Frame, FrameKind, NodeId};
 use macula_transport::Transport;
 
 use crate::deliver::receipt::Tracker;
@@ -21,8 +21,9 @@ use crate::interest::subscribers::Chosen;
 use crate::message::{Content, TreePosition};
 use crate::options::SendOptions;
 use crate::pubsub::Inner;
+use crate::send::attachments::Attachments;
 use crate::send::group::{Member, Pick};
-use crate::send::link::Link;
+use crate::send::link::{Link, Offered};
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
 use crate::{PayloadError, PublishOptions};
@@ -69,21 +70,36 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         // get them through a tree.
         let positions: &[TreePosition] =
             if is_acknowledged { &[] } else { copies.spread.positions.as_slice() };
-        let frame = match links.peek() {
-            Some(_) => Some(content.to_frame_at(options.wait, &copies.scope, number, positions)?),
-            None => None,
-        };
+        let places = || positions.iter().map(TreePosition::to_wire).collect();
+        let header = links.peek().map(|_| content.to_wire(options.wait, &copies.scope, number, places()));
+        let encode = |header| Frame::new(FrameKind::PUBLISH, header, content.payload.bytes.clone());
+        let frame = header.as_ref().map(encode).transpose()?;
         let picked = frames_for_groups(content, &copies, options)?;
 
+        let mut attachments = Attachments::new(content, self.core.shared.get().map(|shared| &*shared.values));
+        if let Some(outbox) = self.core.outbox.get().filter(|_| terms.outbox_index > 0) {
+            let peers = links.clone().map(|link| link.peer()).collect();
+            attachments.add_entries(
+                &**outbox,
+                terms.outbox_index,
+                peers,
+                header.as_ref().map_or(0, |it| it.time),
+            );
+        }
         let mut progress = Progress::of(1);
-        if let Some(frame) = frame {
-            links.for_each(|link| match number {
-                None => progress.add(self.offer(link, frame.clone(), options), Vec::new()),
-                Some(number) => {
-                    let copy = self.send_reliably(link, frame.clone(), number, terms);
+        if let Some((header, frame)) = header.as_ref().zip(frame) {
+            for link in links {
+                let frame = attachments.frame_for(link, header).unwrap_or_else(|| frame.clone());
+                if let Some(number) = number {
+                    let copy = self.send_reliably(link, frame, number, terms);
+                    attachments.on_offered(link, copy.is_ok());
                     progress.send_reliably(copy.inspect(|_| self.report_live_copy(content, link.peer())));
+                } else {
+                    let offered = self.offer(link, frame, options);
+                    attachments.on_offered(link, matches!(offered, Offered::Sent));
+                    progress.add(offered, Vec::new());
                 }
-            });
+            }
         }
         for GroupFrame { link, picks, frame } in picked {
             progress.add(self.offer(link, frame, options), picks.to_vec());

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Access, Action, Frame, FrameKind, NodeId, Realm, report, wire};
 use macula_pubsub::Trie;
 use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -16,7 +18,7 @@ use super::barrier::MARK_BYTES;
 use super::batch::Batch;
 use super::transit::TransitMeter;
 use crate::access::ReadRights;
-use crate::live_copies::StreamCopies;
+use crate::attached::{Arrival, IncomingStream};
 use crate::message::{Content, reduce_lifetime};
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, Reader, ReaderId, Tally, hash_id};
@@ -35,8 +37,8 @@ pub(super) struct Receiver<'a> {
     is_proxy: bool,
     /// Whether the peer may belong to this node's scope, although that is not known yet. Its connection precedes its tag.
     may_join_scope: bool,
-    /// Set if the publisher may abridge entries.
-    live_copies: Option<Arc<StreamCopies>>,
+    /// Set if the publisher may attach entries to its live messages.
+    attached: Option<Arc<IncomingStream>>,
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
     rights: Mutex<ReadRights>,
@@ -62,7 +64,7 @@ pub(crate) async fn receive(
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
     let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
-    let transit = TransitMeter::new(Instant::now());
+    let opened_at = Instant::now();
     let has_room = async {
         shared.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
@@ -75,19 +77,24 @@ pub(crate) async fn receive(
         // The publisher sends nothing before the first DURABLE_STORED, so it must have closed the stream.
         _ = rx.recv() => return Ok(()),
     }
-    if receiver.is_proxy && receiver.open.predecessor == 0 && !shared.live_copies.is_suspended(from) {
-        receiver.live_copies = shared.live_copies.open(from, shared.me);
-    }
+    // Neither a predecessor's backlog nor an older release names a run.
+    let (attached, _registration) =
+        shared.attached.open_incoming(from).filter(|_| receiver.open.run != 0).unzip();
+    receiver.attached = attached;
     if let Some(tally) = Tally::from_bytes(open.payload().as_chunks::<MARK_BYTES>().1) {
         receiver.count_own_losses(tally);
     }
     let mut reported = 0;
     tx.send(receiver.stored(0, &mut reported, None)?).await?;
     let (batches, to_acknowledge) = watch::channel(0);
-    tokio::try_join!(
-        receiver.store_batches(rx, batches, reported, transit),
-        receiver.acknowledge(tx, to_acknowledge, reported)
-    )?;
+    let storing = async {
+        tokio::select! {
+            biased;
+            ended = receiver.store_attached(reported, TransitMeter::new(opened_at)) => ended,
+            ended = receiver.store_batches(rx, batches, reported, TransitMeter::new(opened_at)) => ended,
+        }
+    };
+    tokio::try_join!(storing, receiver.acknowledge(tx, to_acknowledge, reported))?;
     Ok(tx.finish()?)
 }
 
@@ -122,7 +129,7 @@ impl<'a> Receiver<'a> {
             is_proxy,
             may_join_scope: shared.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
                 && !shared.liveness.is_present(&from),
-            live_copies: None,
+            attached: None,
             patterns: Mutex::default(),
             rights: Mutex::default(),
         };
@@ -209,10 +216,10 @@ impl<'a> Receiver<'a> {
         let version = self.adoption_version();
         let adoptions = if std::mem::replace(reported, version) == version { 0 } else { version };
         let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
-        let keeps_live_copies = batches == 0 && self.live_copies.is_some();
+        let stream = self.attached.as_ref().filter(|_| batches == 0).map_or(0, |stream| stream.id);
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
-            &wire::DurableStored { batches, adoptions, unix_ms, keeps_live_copies },
+            &wire::DurableStored { batches, adoptions, unix_ms, stream, keeps_live_copies: false },
             tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
     }
@@ -231,18 +238,9 @@ impl<'a> Receiver<'a> {
         mut transit: TransitMeter,
     ) -> Result<(), SessionError> {
         let store = &self.shared.store;
-        let is_suspended = || self.is_proxy && self.shared.live_copies.is_suspended(self.from);
-        let was_suspended = is_suspended();
         while let Some((batch, sent)) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
-            if let Some(live_copies) = &self.live_copies {
-                live_copies.complete(&mut entries).await;
-            }
-            if entries.iter().any(|entry| entry.is_abridged) {
-                tracing::debug!(peer = %self.from.short(), "a live copy is missing; the publisher has to send the whole entry");
-                self.shared.live_copies.suspend(self.from);
-                break;
-            }
+            let last = entries.last().map(|entry| entry.ordinal);
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             if let Some(delay) = sent.map(|sent| transit.measure(sent, Instant::now())) {
                 entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
@@ -254,13 +252,49 @@ impl<'a> Receiver<'a> {
                 break;
             }
             batches.send_modify(|count| *count += 1);
-            // Only a new stream can allow abridged entries again.
-            if was_suspended && !is_suspended() {
-                break;
+            if let Some((stream, ordinal)) = self.attached.as_ref().zip(last) {
+                stream.advance(ordinal);
             }
             tokio::task::coop::consume_budget().await;
         }
         Ok(())
+    }
+
+    /// Like [`store_batches`](Self::store_batches) for the attached entries, whose receipts it sends once they are on disk.
+    async fn store_attached(&self, invited: u64, mut transit: TransitMeter) -> Result<(), SessionError> {
+        let Some(stream) = &self.attached else { return std::future::pending().await };
+        let mut last_tally = None;
+        loop {
+            stream.changed().await;
+            let mut entries = Vec::new();
+            let mut senders = Vec::new();
+            while let Some(Arrival { mut entry, sent_ms, receipts }) = stream.take_next() {
+                if sent_ms > 0 {
+                    reduce_lifetime(
+                        &mut entry.message,
+                        transit.measure(Duration::from_millis(sent_ms), Instant::now()),
+                    );
+                }
+                entries.push(wire::DurableEntry { run: self.open.run, ..entry });
+                senders.push(receipts);
+            }
+            let Some((ordinal, send)) = entries.last().map(|it| it.ordinal).zip(senders.last()) else {
+                continue;
+            };
+            if self.adoption_version() != invited || !self.store_entries(entries)? {
+                return Ok(());
+            }
+            let tally = self.tally();
+            let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
+            self.shared.store.sync().await?;
+            // The publisher must learn of a session's move before it releases an entry.
+            if self.adoption_version() != invited {
+                return Ok(());
+            }
+            let tally = new_tally.map(Tally::to_bytes).unwrap_or_default();
+            let receipt = wire::AttachedEntry { stream: stream.id, ordinal, tally, ..Default::default() };
+            send(&wire::AttachedEntries { entries: vec![receipt], sequence: 0 }.encode_to_vec());
+        }
     }
 
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::DropReason;
 use crate::access::ReadRights;
-use crate::live_copies::StreamCopies;
 use crate::message::{Content, may_expire, reduce_lifetime, with_time};
 use crate::service::Shared;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
@@ -27,8 +26,6 @@ pub(super) struct Route {
     pub(super) open: wire::DurableOpen,
     /// Replaced once a peer has accepted the stream.
     pub(super) recipient: Recipient,
-    /// Set if that peer accepts abridged entries.
-    pub(super) live_copies: Option<Arc<StreamCopies>>,
     /// The start of the stream, from which its receiver measures the time in transit.
     pub(super) opened_at: Instant,
     reader: ReaderId,
@@ -75,7 +72,7 @@ impl Source {
 impl Route {
     /// Returns `None` if the reader is gone or has no receiver.
     pub(super) fn of(shared: &Shared, ledger: &Ledger, id: ReaderId) -> Option<Self> {
-        let Reader { destination, progress, .. } = ledger.reader(id)?;
+        let Reader { destination, progress, tail, .. } = ledger.reader(id)?;
         let local = destination.is_local().then_some((shared.me, destination.subscription));
         let (node, subscription) = destination.target().or(local)?;
         let mut open = wire::DurableOpen {
@@ -87,9 +84,9 @@ impl Route {
         if destination.is_closed {
             open.predecessor = destination.subscription;
             open.ordinal = progress.cursor.ordinal;
-        } else if let Some(ordinal) = ledger.run_ordinals.get(&id) {
+        } else {
             open.run = ledger.run();
-            open.run_ordinal = *ordinal;
+            open.run_ordinal = ledger.run_ordinals.get(&id).copied().unwrap_or(tail.ordinal);
         }
         let inherited: Vec<Source> =
             destination.inherited.iter().filter_map(|id| Source::of(ledger, *id)).collect();
@@ -103,7 +100,6 @@ impl Route {
             node,
             open,
             recipient: Recipient::Local,
-            live_copies: None,
             opened_at: Instant::now(),
             reader: id,
             own,
@@ -112,6 +108,17 @@ impl Route {
             realm,
             ordinal,
         })
+    }
+
+    /// Returns the time until which all unsent entries are left to their live messages.
+    pub(super) fn reserved_until(&self, shared: &Shared) -> Option<Instant> {
+        let ledger = shared.store.ledger();
+        shared.attached.reserved_until(
+            &self.node,
+            self.reader,
+            ledger.reader(self.reader)?,
+            self.ordinal.load(Relaxed),
+        )
     }
 
     /// Returns the readers whose entries are sent.

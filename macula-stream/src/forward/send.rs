@@ -11,7 +11,7 @@ use macula_transport::{ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::SessionError;
 use super::batch::{BATCH_BYTES, Batch};
@@ -19,9 +19,10 @@ use super::merge::Merge;
 use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
+use crate::attached::OutgoingStream;
 use crate::message::may_expire;
 use crate::service::Shared;
-use crate::store::{Entry, PROMPT, RUNS_MAX, ReaderId, Tally};
+use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
 use crate::timeline::Recipient;
 
 /// Maximum number of unacknowledged bytes per subscription.
@@ -178,26 +179,31 @@ impl<T: Transport> Forwarder<T> {
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        let wire::DurableStored { unix_ms, keeps_live_copies, .. } = invitation.header()?;
-        if keeps_live_copies {
-            route.live_copies = self.shared.live_copies.open(self.shared.me, route.node);
-        }
+        let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
         route.recipient =
             Recipient::Peer(self.shared.message_clock.compare(route.node, unix_ms, opened.elapsed()));
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
 
+        let Route { node, recipient, opened_at, .. } = *route;
+        let stream =
+            OutgoingStream { id, reader: self.reader, recipient, opened_at, reserved: VecDeque::new() };
+        let attaches = id != 0 && self.shared.attached.incoming.lock().is_some();
+        let registration = attaches.then(|| self.shared.attached.open_outgoing(node, stream));
         let window = Mutex::default();
         let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);
         tokio::pin!(acknowledging);
         tokio::select! {
-            ended = &mut acknowledging => ended,
-            sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
-                // Even if the peer has stopped reading, process its remaining acknowledgements.
-                Ok(()) | Err(SessionError::Stream(_)) => acknowledging.await,
-                Err(error) => Err(error),
-            },
+                   ended = &mut acknowledging => ended,
+                   sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
+                       // Even if the peer has stopped reading, process its remaining acknowledgements.
+                       Ok(()) | Err(SessionError::Stream(_)) => {
+        drop(registration);
+        acknowledging.await
         }
+                       Err(error) => Err(error),
+                   },
+               }
     }
 
     async fn send_batches(
@@ -214,7 +220,8 @@ impl<T: Transport> Forwarder<T> {
         let clock_lead = self.shared.message_clock.lead_of(&route.node);
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
-            let entries = match has_room {
+            let reserved_until = route.reserved_until(&self.shared);
+            let entries = match has_room && reserved_until.is_none() {
                 true => queues.read(&self.shared.store, BATCH_BYTES).await?,
                 false => Vec::new(),
             };
@@ -238,8 +245,9 @@ impl<T: Transport> Forwarder<T> {
                 }
                 continue;
             }
-            let woken = draining.run_until_cancelled(timeout(IDLE_TIMEOUT, self.signal.notified())).await;
-            if has_room && matches!(woken, Some(Err(_))) {
+            let deadline = reserved_until.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT);
+            let woken = draining.run_until_cancelled(timeout_at(deadline, self.signal.notified())).await;
+            if has_room && reserved_until.is_none() && matches!(woken, Some(Err(_))) {
                 break;
             }
         }
@@ -255,7 +263,7 @@ impl<T: Transport> Forwarder<T> {
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
-        let mut prepared = route.prepare(&self.shared, rights, entries);
+        let prepared = route.prepare(&self.shared, rights, entries);
         let ends = route.ends(entries);
         if prepared.is_empty() {
             // Skipped entries leave their queues together with the entries before them.
@@ -268,9 +276,6 @@ impl<T: Transport> Forwarder<T> {
         }
         let expires = prepared.iter().any(|entry| may_expire(&entry.message));
         let sent = expires.then(|| route.opened_at.elapsed());
-        if let Some(live_copies) = &route.live_copies {
-            live_copies.abridge(&mut prepared).await;
-        }
         let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
         if self.shared.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
@@ -298,12 +303,9 @@ impl<T: Transport> Forwarder<T> {
     ) -> Result<(), SessionError> {
         while let Some(frame) = rx.recv().await? {
             let batches = self.read_stored(route, &frame).await?;
-            let is_slow =
-                window.lock().batches.front().is_some_and(|batch| batch.sent_at.elapsed() >= PROMPT);
-            match is_slow {
-                true => self.shared.store.ledger().slow.insert(self.reader),
-                false => self.shared.store.ledger().slow.remove(&self.reader),
-            };
+            let latency =
+                window.lock().batches.front().map_or(Duration::ZERO, |batch| batch.sent_at.elapsed());
+            self.shared.store.ledger().record_latency(self.reader, latency);
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
             self.release(route, &ends, next_stored_at);
             self.signal.notify_one();

@@ -478,6 +478,14 @@ impl Ledger {
         cursor.messages.saturating_sub(before.messages)
     }
 
+    /// Records how long a reader's node has taken to acknowledge an entry.
+    pub(crate) fn record_latency(&mut self, id: ReaderId, latency: std::time::Duration) {
+        match latency >= super::state::PROMPT {
+            true => self.slow.insert(id),
+            false => self.slow.remove(&id),
+        };
+    }
+
     /// Adds a barrier to a reader, unless one of its barriers implies it.
     pub(crate) fn add_barrier(&mut self, id: ReaderId, barrier: Barrier) {
         let Some(reader) = self.reader(id) else { return };

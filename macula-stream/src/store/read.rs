@@ -80,6 +80,12 @@ impl Store {
 }
 
 impl Ledger {
+    /// Returns the entry at `index`, if it is still in memory.
+    pub(crate) fn recent_entry(&self, index: u64) -> Option<&Entry> {
+        let after = index.checked_sub(1).filter(|after| *after >= self.buffer.last_evicted())?;
+        self.buffer.entries_after(after).next().map(|entry| &**entry).filter(|entry| entry.index == index)
+    }
+
     fn next_step(&self, position: &mut Position, bytes_max: usize) -> Step {
         let id = position.reader;
         let Some(reader) = self.reader(id) else { return Step::Entries(Vec::new()) };

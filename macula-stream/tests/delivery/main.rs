@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test support code also fails by panicking")]
 
+mod attached;
 mod bursts;
 mod faults;
 mod fleet;
@@ -9,7 +10,6 @@ mod groups;
 mod history;
 mod ids;
 mod limits;
-mod live_copies;
 mod mesh;
 mod moves;
 mod newcomers;

@@ -265,7 +265,7 @@ impl Core {
         // A custom directory may find subscribers without a connection.
         pubsub.set_alone(directory.as_kademlia().is_some() && transport.peers().is_empty());
         pubsub.observe_headers(spans::delivered);
-        pubsub.observe_live_copies(durable.live_copy_observer());
+        pubsub.set_outbox(durable.outbox());
         if let Some(member) = &scope {
             pubsub.set_scope(member.scope.clone(), AnyDirectory::custom(member.directory.clone()));
         }

@@ -148,6 +148,7 @@ async fn send_acknowledged(
     context.stored_groups = fallback.iter().flat_map(GroupFallback::groups).collect();
     if let Some(recorded) = &recorded {
         context.outbox_position = recorded.position.clone();
+        context.outbox_index = recorded.index;
         context.skipped_groups.clone_from(&recorded.groups);
         context.id_for_groups.clone_from(&recorded.id_for_groups);
     }

@@ -27,6 +27,8 @@ pub(super) struct Fleet {
     internet: MemoryUdp,
     directory: TempDir,
     server_has_listener: bool,
+    /// The settings of sites that start from now on.
+    pub(super) settings: &'static [(&'static str, &'static str)],
     pub(super) server: TestGateway,
     pub(super) sites: Vec<Site>,
 }
@@ -45,7 +47,8 @@ impl Fleet {
         let internet = MemoryUdp::default();
         let directory = tempfile::tempdir().unwrap();
         let server = start_server(&internet, &directory, server_has_listener).await;
-        let mut fleet = Self { internet, directory, server_has_listener, server, sites: Vec::new() };
+        let mut fleet =
+            Self { internet, directory, server_has_listener, settings: &[], server, sites: Vec::new() };
         for _ in 0..sites {
             fleet.add_site().await;
             sleep(2 * SECOND).await;
@@ -67,6 +70,7 @@ impl Fleet {
     async fn start_site(&self, index: usize, network: &MemoryUdp) -> TestGateway {
         let builder = builder(network, &self.directory, &format!("site{index}"));
         let builder = builder.listen("192.168.1.2:4000").seed(SERVER).set("node.metered", "true");
+        let builder = self.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value));
         TestGateway::start(builder.start().await.unwrap()).await
     }
 

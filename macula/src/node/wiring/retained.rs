@@ -9,7 +9,7 @@ use macula_dht::DirectoryError;
 use macula_membership::{Member, Membership as _};
 use macula_platform::node::SharedState;
 use macula_platform::{BlobRef, Proofs, SealedValue, StateError, Written};
-use macula_proto::{Ed25519Verifier, Gate, Name, Realm, UnixMillis, wire};
+use macula_proto::{Ed25519Verifier, Gate, Name, NodeId, Realm, UnixMillis, wire};
 use macula_pubsub::{
     FoundValue, LastValues, Scope, StoreFuture, StoredValue, StoredValueReader, StoredValueSigner,
     StoredValues, ValueVersion,
@@ -123,6 +123,18 @@ impl LastValues for RetainedValues {
 
     fn signs_values(&self) -> bool {
         true
+    }
+
+    fn unsent(&self, realm: &Realm, topic: &Name) -> Option<(NodeId, Bytes)> {
+        self.state.unsent_export(realm, topic)
+    }
+
+    fn release_unsent(&self, _: &Realm, topic: &Name, peer: NodeId, sent: Option<&Bytes>) {
+        self.state.release_export(topic, peer, sent);
+    }
+
+    fn receive(&self, from: NodeId, realm: &Realm, topic: &Name, value: Bytes) {
+        self.state.on_sealed(from, realm, topic, value);
     }
 
     fn time(&self) -> Option<UnixMillis> {

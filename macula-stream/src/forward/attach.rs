@@ -1,0 +1,140 @@
+//! Encodes and decodes [attached entries](crate::attached) for pub/sub.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use macula_proto::{NodeId, PublicationTime, Realm, decode, wire};
+use macula_pubsub::{AttachedMessage, Outbox, ReceiptSender};
+use macula_transport::Transport;
+use prost::Message as _;
+use tokio::time::Instant;
+
+use crate::attached::{Arrival, OutgoingStream, RETRANSMISSION_TIMEOUT, stream_of};
+use crate::message::{may_expire, time_of};
+use crate::position::split_series;
+use crate::service::Shared;
+use crate::store::{Entry, Tally};
+use crate::{Durable, Outgoing};
+
+/// Maximum number of entries that one frame carries.
+const ENTRIES_MAX: usize = 16;
+
+struct Attacher(Weak<Shared>);
+
+impl<T: Transport> Durable<T> {
+    /// Returns the argument for [`PubSub::set_outbox`](macula_pubsub::PubSub::set_outbox). An acknowledged message then reaches
+    /// all subscribers of a node in one frame, provided that its context has the [`index`](crate::Recorded::index).
+    pub fn outbox(&self) -> impl Outbox + use<T> {
+        self.shared.attached.incoming.lock().get_or_insert_default();
+        Attacher(Arc::downgrade(&self.shared))
+    }
+}
+
+impl Outbox for Attacher {
+    fn attach(&self, index: u64, peers: &[NodeId], time: Option<PublicationTime>) -> Vec<(NodeId, Bytes)> {
+        let Some(shared) = self.0.upgrade() else { return Vec::new() };
+        let ledger = shared.store.ledger();
+        let Some(entry) = ledger.recent_entry(index) else { return Vec::new() };
+        let mut outgoing = shared.attached.outgoing.lock();
+        let mut lists = vec![wire::AttachedEntries { entries: Vec::new(), sequence: index }; peers.len()];
+        let now = Instant::now();
+        for tag in &entry.tags {
+            let Some(owner) = ledger.remote_owner(tag.reader) else { continue };
+            let Some(stream) = stream_of(&mut outgoing, &owner, tag.reader) else { continue };
+            let Ok(at) = stream.reserved.binary_search_by_key(&index, |it| it.offset.index) else { continue };
+            let list = peers.binary_search(&owner).ok().map(|at| &mut lists[at].entries);
+            if let Some(list) = list.filter(|list| list.len() < ENTRIES_MAX) {
+                shared.metrics.forwarded_bytes.inc_by(entry.message.len() as u64);
+                list.push(describe(&shared, stream, entry, time));
+                stream.reserved[at].sent_at = Some(now);
+                stream.reserved[at].due = now + RETRANSMISSION_TIMEOUT;
+            } else if stream.reserved[at].sent_at.is_none() {
+                stream.reserved.remove(at);
+                shared.wake_forwarder(tag.reader);
+            }
+        }
+        let mut attachments = Vec::new();
+        for (peer, list) in peers.iter().zip(&lists) {
+            if !list.entries.is_empty() {
+                attachments.push((*peer, list.encode_to_vec().into()));
+            }
+        }
+        attachments
+    }
+
+    fn store(&self, message: AttachedMessage<'_>, receipts: ReceiptSender) {
+        let AttachedMessage { publisher, attachment, topic, payload, is_retained, outbox_position, time } =
+            message;
+        let Some(shared) = self.0.upgrade() else { return };
+        let wire::AttachedEntries { entries, sequence } = decode_or_count(&shared, attachment.clone());
+        let incoming = shared.attached.incoming.lock();
+        let Some(streams) = incoming.as_ref().and_then(|incoming| incoming.get(&publisher)) else { return };
+        // The stream determines the realm, which is not encoded.
+        let realm = &Realm::default();
+        let outgoing =
+            Outgoing { realm, topic, payload, is_retained, is_acknowledged: true, exemption: None };
+        for attached in entries.iter().take(ENTRIES_MAX) {
+            let Some(stream) = streams.iter().find(|stream| stream.id == attached.stream) else { continue };
+            let (_, series) = split_series(outbox_position);
+            let mut encoded =
+                outgoing.encode(PublicationTime::from_wire(attached.time).or(time), series.len());
+            encoded.truncate(encoded.len() - series.len());
+            encoded.extend_from_slice(series);
+            let entry = wire::DurableEntry {
+                sequence,
+                ordinal: attached.ordinal,
+                message: encoded.into(),
+                ..Default::default()
+            };
+            stream.push(Arrival { entry, sent_ms: attached.sent_ms, receipts: receipts.clone() });
+        }
+    }
+
+    fn on_receipts(&self, from: NodeId, receipts: Bytes) {
+        let Some(shared) = self.0.upgrade() else { return };
+        for receipt in &decode_or_count(&shared, receipts).entries {
+            release(&shared, &from, receipt);
+        }
+    }
+}
+
+fn decode_or_count(shared: &Shared, encoded: Bytes) -> wire::AttachedEntries {
+    decode(encoded).inspect_err(|_| _ = shared.metrics.malformed.inc()).unwrap_or_default()
+}
+
+/// Returns the fields of an entry that its live message lacks. `stated` is the time in that message.
+fn describe(
+    shared: &Shared,
+    stream: &OutgoingStream,
+    entry: &Entry,
+    stated: Option<PublicationTime>,
+) -> wire::AttachedEntry {
+    let time = time_of(&entry.message).unwrap_or_else(|| shared.message_clock.date(entry, stream.recipient));
+    let sent = stream.opened_at.elapsed().saturating_sub(shared.message_clock.age(entry));
+    wire::AttachedEntry {
+        stream: stream.id,
+        ordinal: entry.offset(stream.reader).unwrap_or_default().ordinal,
+        time: if Some(time) == stated { 0 } else { time.to_wire() },
+        sent_ms: if may_expire(&entry.message) { (sent.as_millis() as u64).max(1) } else { 0 },
+        tally: Bytes::new(),
+    }
+}
+
+/// Removes the entries that a receipt covers from their backlog. Returns `None` if the forwarder has taken them over.
+fn release(shared: &Shared, from: &NodeId, receipt: &wire::AttachedEntry) -> Option<()> {
+    let mut ledger = shared.store.ledger();
+    let mut outgoing = shared.attached.outgoing.lock();
+    let stream = outgoing.get_mut(from)?.iter_mut().find(|stream| stream.id == receipt.stream)?;
+    let reader = stream.reader;
+    if let Some(tally) = Tally::from_bytes(&receipt.tally) {
+        ledger.set_tally(reader, tally);
+    }
+    let at = stream.reserved.iter().position(|it| it.offset.ordinal == receipt.ordinal)?;
+    let last = &stream.reserved[at];
+    ledger.record_latency(reader, last.sent_at?.elapsed());
+    let offset = last.offset;
+    let next_stored_at = stream.reserved.get(at + 1).unwrap_or(last).stored_at;
+    drop((outgoing, ledger));
+    shared.metrics.forwarded.inc_by(shared.store.acknowledge(reader, offset, next_stored_at));
+    Some(())
+}
