@@ -86,7 +86,9 @@ pub(crate) fn of(node: &Node) -> Vec<api::GatewayClient> {
 }
 
 fn sorted(mut clients: Vec<api::GatewayClient>) -> Vec<api::GatewayClient> {
-    clients.sort_by(|a, b| (&a.user, &a.client, a.since_ms).cmp(&(&b.user, &b.client, b.since_ms)));
+    macula_proto::sort::by(&mut clients, |a, b| {
+        (&a.user, &a.client, a.since_ms).cmp(&(&b.user, &b.client, b.since_ms))
+    });
     clients
 }
 

@@ -139,7 +139,7 @@ pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
         }));
     }
     let mut nodes: Vec<_> = probes.join_all().await.into_iter().flatten().collect();
-    crate::sort::by(&mut nodes, |(index, one), (other_index, other)| {
+    macula_proto::sort::by(&mut nodes, |(index, one), (other_index, other)| {
         (&one.name, index).cmp(&(&other.name, other_index))
     });
     let mut first = None;

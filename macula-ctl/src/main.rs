@@ -23,7 +23,6 @@ mod reexec;
 mod scratch_dir;
 mod signals;
 mod socket_discovery;
-mod sort;
 mod stderr;
 mod sys;
 mod target;

@@ -101,7 +101,7 @@ async fn addresses_of_targets(
         }));
     }
     let mut found = lookups.join_all().await;
-    found.sort_by_key(|(index, _)| *index);
+    macula_proto::sort::by_key(&mut found, |(index, _)| *index);
     let mut addrs: Vec<SocketAddr> = Vec::new();
     for addr in found.into_iter().flat_map(|(_, addrs)| addrs) {
         if !addrs.contains(&addr) {

@@ -159,7 +159,9 @@ fn all_clients(hub: &Hub) -> Vec<ClientDetails> {
         add_session(&mut client, session);
         all.push(client);
     }
-    all.sort_by(|a, b| (&a.user, &a.client, a.connection).cmp(&(&b.user, &b.client, b.connection)));
+    macula_proto::sort::by(&mut all, |a, b| {
+        (&a.user, &a.client, a.connection).cmp(&(&b.user, &b.client, b.connection))
+    });
     all
 }
 

@@ -49,6 +49,8 @@ mod rate_limit;
 mod realm;
 mod series;
 mod small_map;
+#[doc(hidden)]
+pub mod sort;
 pub mod spelling;
 mod timers;
 mod varint;

@@ -19,7 +19,9 @@ impl Shared {
             ledger.readers().filter(|(_, it)| it.destination.claims.is_none() || it.owed_messages() > 0);
         let mut backlogs: Vec<Backlog> =
             listed.map(|(id, reader)| self.backlog(&table, &ledger, id, reader)).collect();
-        backlogs.sort_by(|a, b| (&a.realm, &a.name, a.owner).cmp(&(&b.realm, &b.name, b.owner)));
+        macula_proto::sort::by(&mut backlogs, |a, b| {
+            (&a.realm, &a.name, a.owner).cmp(&(&b.realm, &b.name, b.owner))
+        });
         backlogs
     }
 

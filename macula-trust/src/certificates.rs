@@ -544,7 +544,9 @@ impl CertificateManager {
         // Skip revoked issuers: an attacker with such a node's key could introduce other authorities.
         let is_revoked = |issuer: &Contact| self.store.status(&issuer.id) == NodeStatus::Revoked;
         issuers.retain(|issuer| !issuer.addrs.is_empty() && !is_revoked(issuer));
-        issuers.sort_by_cached_key(|issuer| (!self.hooks.is_member(&issuer.id), rand::random::<u32>()));
+        macula_proto::sort::by_key(&mut issuers, |issuer| {
+            (!self.hooks.is_member(&issuer.id), rand::random::<u32>())
+        });
         issuers
     }
 

@@ -243,14 +243,14 @@ impl FromStr for Ticket {
 /// situation. IPv4 is preferred, because it is shorter and more networks have it.
 fn select_addrs(addrs: &[SocketAddr], relays: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut sorted = addrs.to_vec();
-    sorted.sort_by_key(SocketAddr::is_ipv6);
+    macula_proto::sort::by_key(&mut sorted, SocketAddr::is_ipv6);
     let (relays, own): (Vec<SocketAddr>, Vec<_>) = sorted.iter().partition(|addr| relays.contains(addr));
     let (public, private): (Vec<SocketAddr>, Vec<_>) = own.iter().partition(|addr| is_global(addr.ip()));
     let mut essential: Vec<_> =
         [relays.first(), public.first(), private.first(), relays.get(1)].into_iter().flatten().collect();
     // The first is the most likely to work from anywhere. Of the others, as many as possible should fit.
     if let Some((_, others)) = essential.split_first_mut() {
-        others.sort_by_key(|addr| addr.is_ipv6());
+        macula_proto::sort::by_key(others, |addr| addr.is_ipv6());
     }
     let mut room = ADDRS_BYTES_MAX;
     let mut selected = Vec::new();

@@ -152,7 +152,9 @@ impl Operator<'_> {
                 site.report = Some(query::own_report(self.node));
             }
         }
-        sites.sort_by(|a, b| (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name)));
+        macula_proto::sort::by(&mut sites, |a, b| {
+            (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name))
+        });
         sites
     }
 

@@ -145,7 +145,7 @@ fn usage_facts(usage: &Usage) -> Vec<(&'static str, String)> {
     let size = |bytes: u64| output::size(bytes);
     let describe = |by_purpose: &BTreeMap<String, u64>, note: String| {
         let mut parts: Vec<_> = by_purpose.iter().filter(|(_, bytes)| **bytes > 0).collect();
-        crate::sort::by_key(&mut parts, |(_, bytes)| Reverse(**bytes));
+        macula_proto::sort::by_key(&mut parts, |(_, bytes)| Reverse(**bytes));
         let parts: Vec<_> =
             parts.iter().map(|(purpose, bytes)| format!("{purpose} {}", size(**bytes))).collect();
         let parts = if parts.is_empty() { String::new() } else { format!(": {}", parts.join(", ")) };

@@ -44,7 +44,7 @@ async fn list(client: &Client, filter: &SiteFilter, cached: bool) -> Result<(), 
         return output::rows(&sites);
     }
     // Problems come last, where they remain visible after a long table.
-    crate::sort::by_key(&mut sites, |site| (site.state != "alive", filter::has_problem(site)));
+    macula_proto::sort::by_key(&mut sites, |site| (site.state != "alive", filter::has_problem(site)));
     output::rows(&sites)?;
     notes(&sites).iter().for_each(|note| output::say(note));
     Ok(())

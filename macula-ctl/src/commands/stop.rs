@@ -80,7 +80,7 @@ async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     }
     let mut ends = ends.join_all().await;
     progress.finish_and_clear();
-    crate::sort::by(&mut ends, |(one, _), (other, _)| one.cmp(other));
+    macula_proto::sort::by(&mut ends, |(one, _), (other, _)| one.cmp(other));
     let mut stopped = Vec::new();
     let mut failure = None;
     for (node, end) in ends {

@@ -28,7 +28,9 @@ pub(crate) async fn survey(client: &Client, scope: &RealmArg) -> Result<(), CliE
         node.entries.into_iter().map(move |entry| Found { node: id.clone(), entry })
     };
     let mut rows: Vec<Found> = nodes.into_iter().flat_map(found).collect();
-    crate::sort::by(&mut rows, |a, b| (&a.entry.entry.name, &a.node).cmp(&(&b.entry.entry.name, &b.node)));
+    macula_proto::sort::by(&mut rows, |a, b| {
+        (&a.entry.entry.name, &a.node).cmp(&(&b.entry.entry.name, &b.node))
+    });
     output::rows(&rows)?;
     if silent > 0 {
         output::say(&format!("there may be more: {} did not respond", count(silent, "node")));

@@ -84,7 +84,7 @@ impl EventLog {
             events.range(events.len() - wanted..).cloned().collect::<Vec<_>>()
         };
         let mut events: Vec<_> = history.by_layer.values().flat_map(of_layer).collect();
-        events.sort_by_key(|event| event.number);
+        macula_proto::sort::by_key(&mut events, |event| event.number);
         (events, history.next)
     }
 

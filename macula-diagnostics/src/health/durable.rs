@@ -103,7 +103,7 @@ pub fn durable_findings(facts: &DurableFacts) -> Vec<HealthFinding> {
         Finding::failure(name::DURABLE, message, "check that the disk is writable and has free space")
     });
     let mut backlogs: Vec<&BacklogOutlook> = facts.backlogs.iter().collect();
-    backlogs.sort_by_key(|backlog| std::cmp::Reverse(backlog.bytes));
+    macula_proto::sort::by_key(&mut backlogs, |backlog| std::cmp::Reverse(backlog.bytes));
     // A disk error makes all backlogs count as full.
     let problems = PROBLEMS.iter().filter(|_| disk.is_none()).filter_map(|problem| {
         let found = backlogs.extract_if(.., |backlog| problem(backlog).is_some()).collect::<Vec<_>>();

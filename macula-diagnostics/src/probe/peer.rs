@@ -39,7 +39,7 @@ pub async fn probe_all(transport: &QuicTransport, nodes: Vec<(String, Target)>) 
         }));
     }
     let mut reports = probes.join_all().await;
-    reports.sort_by_key(|(index, _)| *index);
+    macula_proto::sort::by_key(&mut reports, |(index, _)| *index);
     reports.into_iter().map(|(_, report)| report).collect()
 }
 

@@ -149,7 +149,7 @@ pub(super) fn message(
             findings.extend(failed_delivery(evidence, nodes, delivery));
         }
     }
-    findings.sort_by_key(|finding| finding.subject.cause);
+    macula_proto::sort::by_key(&mut findings, |finding| finding.subject.cause);
     if recipients.is_empty() && findings.is_empty() {
         findings = explain_no_match(evidence, nodes);
     }
@@ -292,7 +292,7 @@ pub(super) fn call(
             (summary, findings.collect())
         }
     };
-    findings.sort_by_key(|finding| finding.subject.cause);
+    macula_proto::sort::by_key(&mut findings, |finding| finding.subject.cause);
     if findings.is_empty() {
         findings = explain_no_match(evidence, nodes);
     }

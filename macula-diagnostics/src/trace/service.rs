@@ -194,7 +194,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
             TargetKind::Topic => self.ranked_subscriptions(requester, target),
             TargetKind::Procedure => self.ranked_procedures(requester, target),
         };
-        entries.sort_by_key(|ranked| ranked.rank);
+        macula_proto::sort::by_key(&mut entries, |ranked| ranked.rank);
         let exact = entries.iter().take_while(|ranked| ranked.rank == 0).count();
         entries.truncate(ENTRIES_MAX.min(exact + SIMILAR_MAX));
         entries.into_iter().map(|ranked| ranked.entry).collect()

@@ -187,7 +187,7 @@ impl<'a, T: Transport, D: Directory> Tracer<'a, T, D> {
 
     pub(super) fn snapshot(&self) -> MeshSnapshot {
         let mut dead = self.mesh.dead_members();
-        dead.sort_by_key(|(_, ago)| *ago);
+        macula_proto::sort::by_key(&mut dead, |(_, ago)| *ago);
         let isolation = if self.mesh.has_left() {
             Some("this node was told to leave its mesh".to_owned())
         } else if self.mesh.members().len() < 2 && dead.is_empty() {
@@ -218,7 +218,7 @@ impl<'a, T: Transport, D: Directory> Tracer<'a, T, D> {
     ) -> Trace {
         // A node that responded without any entries is irrelevant to this trace.
         nodes.retain(|node| !node.entries.is_empty() || node.answer != TracedAnswer::Told);
-        self.steps.sort_by_key(|step| step.at);
+        macula_proto::sort::by_key(&mut self.steps, |step| step.at);
         if let Some((outage, advice)) = self.mesh.cut_off() {
             conclusion.blame_outage(&outage, advice);
         }

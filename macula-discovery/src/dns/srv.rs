@@ -21,7 +21,7 @@ pub(super) struct SrvRecord {
 /// Sorts records by priority, and shuffles those of equal priority by weight to spread the load.
 pub(super) fn order_records(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
     // Records of weight 0 sort first, so they are selected only if the random number is 0.
-    records.sort_by_key(|record| (record.priority, record.weight));
+    macula_proto::sort::by_key(&mut records, |record| (record.priority, record.weight));
     let mut ordered = Vec::with_capacity(records.len());
     while let Some(first) = records.first() {
         let priority = first.priority;

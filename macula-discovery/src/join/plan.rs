@@ -298,7 +298,9 @@ impl BootstrapPlan {
         };
         let mut due: Vec<_> =
             self.targets.iter_mut().filter(|(target, attempts)| is_due(target, attempts)).collect();
-        due.sort_by_key(|(target, attempts)| (is_peer(target), attempts.due, attempts.order));
+        macula_proto::sort::by_key(&mut due, |(target, attempts)| {
+            (is_peer(target), attempts.due, attempts.order)
+        });
         for (target, attempts) in due.into_iter().take(self.config.attempts_max.saturating_sub(in_flight)) {
             attempts.in_flight = Some(now);
             out.push(target.clone());
@@ -310,7 +312,7 @@ impl BootstrapPlan {
         let mesh_state = self.mesh_state();
         let mut in_flight: Vec<Timestamp> =
             self.targets.values().filter_map(|attempts| attempts.in_flight).collect();
-        in_flight.sort_unstable_by(|a, b| b.cmp(a));
+        macula_proto::sort::by(&mut in_flight, |a, b| b.cmp(a));
         // If `attempts_max` attempts are running, the next one can start once the oldest of them has run for
         // `attempt_patience`.
         let latest = self.config.attempts_max.checked_sub(1).and_then(|nth| in_flight.get(nth));

@@ -189,9 +189,9 @@ pub(crate) fn read(json: &[u8]) -> Result<SavedPeers, String> {
 /// Removes duplicates and peers without an address, and keeps the most recently seen.
 fn newest(mut peers: Vec<KnownPeer>) -> Vec<KnownPeer> {
     peers.retain(|peer| !peer.contact.addrs.is_empty());
-    peers.sort_by_key(|peer| (peer.contact.id, std::cmp::Reverse(peer.last_seen)));
+    macula_proto::sort::by_key(&mut peers, |peer| (peer.contact.id, std::cmp::Reverse(peer.last_seen)));
     peers.dedup_by_key(|peer| peer.contact.id);
-    peers.sort_by_key(|peer| (std::cmp::Reverse(peer.last_seen), peer.contact.id));
+    macula_proto::sort::by_key(&mut peers, |peer| (std::cmp::Reverse(peer.last_seen), peer.contact.id));
     peers.truncate(PEERS_MAX);
     peers
 }

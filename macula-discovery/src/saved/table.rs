@@ -75,7 +75,7 @@ impl TableFile {
     /// Like [`save`](Self::save), unless the file has the same contacts. Their order changes with every lookup.
     pub(crate) fn update(&self, table: &[u8]) -> io::Result<()> {
         let sorted = |mut table: SavedTable| {
-            table.contacts.sort_by_key(|contact| contact.id);
+            macula_proto::sort::by_key(&mut table.contacts, |contact| contact.id);
             table.contacts
         };
         let new = read(&[HEADER, table].concat()).ok().map(sorted);

@@ -94,7 +94,7 @@ impl Ports {
         let open = self.open.lock();
         let mut doors: Vec<GatewayListener> =
             open.iter().map(|open| GatewayListener::new(open.wanted.key, open.at)).collect();
-        doors.sort_by_key(|kind| kind.key);
+        macula_proto::sort::by_key(&mut doors, |kind| kind.key);
         doors
     }
 

@@ -255,7 +255,9 @@ impl Refusals {
             let repeated = self.topics.values().filter(|record| record.refused > 1);
             let mut topics: Vec<_> =
                 repeated.map(|it| RefusedTopic { shown: it.shown.clone(), messages: it.refused }).collect();
-            topics.sort_by(|one, other| (other.messages, &one.shown).cmp(&(one.messages, &other.shown)));
+            macula_proto::sort::by(&mut topics, |one, other| {
+                (other.messages, &one.shown).cmp(&(one.messages, &other.shown))
+            });
             topics
         })
     }

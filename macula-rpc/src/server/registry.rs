@@ -304,7 +304,7 @@ impl Registry {
     /// Returns all registrations, sorted by realm and name.
     pub(crate) fn snapshot(&self) -> Vec<RegistrationInfo> {
         let mut all: Vec<_> = self.offers.iter().map(|offer| info(offer.key(), offer.value())).collect();
-        all.sort_by(|a, b| (&a.realm, &a.procedure).cmp(&(&b.realm, &b.procedure)));
+        macula_proto::sort::by(&mut all, |a, b| (&a.realm, &a.procedure).cmp(&(&b.realm, &b.procedure)));
         all
     }
 }

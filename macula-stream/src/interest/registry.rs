@@ -429,12 +429,12 @@ impl Shared {
     ) -> Result<Option<Announcement>, DurableError> {
         let announced = subscriptions.filter(|destination| !destination.is_unannounced);
         let mut entries: Vec<_> = announced.map(|destination| self.list_entry(destination)).collect();
-        entries.sort_unstable_by_key(|entry| entry.id);
+        macula_proto::sort::by_key(&mut entries, |entry| entry.id);
         let current = table.get(&self.me).map(|current| &current.list);
         let directives = own_directives(self, table, added_directives);
         let is_unchanged = current.map_or(entries.is_empty() && directives.is_empty(), |current| {
             let mut listed: Vec<_> = current.entries.iter().collect();
-            listed.sort_unstable_by_key(|entry| entry.id);
+            macula_proto::sort::by_key(&mut listed, |entry| entry.id);
             listed.into_iter().eq(&entries)
                 && current.orders == directives
                 && current.is_explicit

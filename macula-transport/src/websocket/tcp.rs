@@ -33,7 +33,7 @@ fn ordered(addrs: impl Iterator<Item = SocketAddr>, failed: &[SocketAddr]) -> Ve
         (failed.iter().position(|other| *other == addr), *count, addr)
     };
     let mut ranked: Vec<_> = addrs.map(rank).collect();
-    ranked.sort_by_key(|&(failure, count, _)| (failure, count));
+    macula_proto::sort::by_key(&mut ranked, |&(failure, count, _)| (failure, count));
     ranked.into_iter().map(|(_, _, addr)| addr).collect()
 }
 

@@ -56,7 +56,7 @@ impl Authorities {
         let mut authorities = Self::default();
         roots.iter().for_each(|root| authorities.add(root, UnixMillis(0)));
         let mut signed: Vec<&SignedStatement> = signed.into_iter().collect();
-        signed.sort_by_key(|signed| (signed.at, signed.by, signed.statement.subject()));
+        macula_proto::sort::by_key(&mut signed, |signed| (signed.at, signed.by, signed.statement.subject()));
         for signed in signed {
             if !authorities.trusts(signed) {
                 continue;

@@ -366,7 +366,7 @@ impl Table {
             Statement::Closed { .. } => 2,
             Statement::Compromised(_) | Statement::Retired(_) => 3,
         };
-        statements.sort_by_key(|stored| (place(stored), stored.signed.at));
+        macula_proto::sort::by_key(&mut statements, |stored| (place(stored), stored.signed.at));
         let closing = statements.partition_point(|stored| place(stored) < 2);
         let (first, last) = statements.split_at(closing);
         let hash = |stored: &&StoredStatement| stored.hash;

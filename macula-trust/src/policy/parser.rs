@@ -108,8 +108,8 @@ impl Parser {
             parser.require_rules();
             parser.check_deny_rules();
         }
-        parser.errors.sort_by_key(|(line, _)| *line);
-        parser.warnings.sort_by_key(|warning| warning.line);
+        macula_proto::sort::by_key(&mut parser.errors, |(line, _)| *line);
+        macula_proto::sort::by_key(&mut parser.warnings, |warning| warning.line);
         if !parser.errors.is_empty() {
             return Err(PolicyErrors(parser.errors.into_iter().map(|(_, error)| error).collect()));
         }

@@ -92,7 +92,7 @@ impl Operator<'_> {
             owner,
             messages,
         }));
-        all.sort_by_key(|undelivered| std::cmp::Reverse(undelivered.messages));
+        macula_proto::sort::by_key(&mut all, |undelivered| std::cmp::Reverse(undelivered.messages));
         all
     }
 }

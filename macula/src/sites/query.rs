@@ -100,7 +100,9 @@ fn live_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
 fn absent_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
     let absent = roster.entries().iter().filter(|(_, entry)| entry.presence.is_none());
     let mut absent: Vec<_> = absent.filter(|(id, _)| !node.inner.trust_store.is_retired(id)).collect();
-    absent.sort_by_key(|(_, entry)| (entry.sighting.at_ms.is_some(), !entry.sighting.is_approximate));
+    macula_proto::sort::by_key(&mut absent, |(_, entry)| {
+        (entry.sighting.at_ms.is_some(), !entry.sighting.is_approximate)
+    });
     absent.into_iter().take(ABSENT_MAX).map(|(id, _)| *id).collect()
 }
 

@@ -323,7 +323,9 @@ impl Planner {
         let mut ready: Vec<VoterId> =
             status.learners.iter().filter(|learner| self.is_ready(learner, status)).copied().collect();
         self.note_sites(now, status, &presence);
-        ready.sort_by_key(|learner| (self.is_private(learner), self.present.get(learner)));
+        macula_proto::sort::by_key(&mut ready, |learner| {
+            (self.is_private(learner), self.present.get(learner))
+        });
         let step = if self.places_by_site(status) {
             self.invitation(status, &ready).or_else(|| self.plan_by_site(now, status, &presence))
         } else {

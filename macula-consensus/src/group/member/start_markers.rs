@@ -66,7 +66,7 @@ impl StartMarkers {
     /// Adopts markers that peers remember, after the replica has been confirmed.
     pub(crate) fn adopt(&mut self, starts: impl IntoIterator<Item = u64>) {
         self.own.extend(starts);
-        self.own.sort_unstable_by(|one, other| other.cmp(one));
+        macula_proto::sort::by(&mut self.own, |one, other| other.cmp(one));
         self.own.dedup();
         self.own.truncate(OWN_MAX);
     }

@@ -91,7 +91,7 @@ fn included_files(directive: &Directive) -> Result<Vec<PathBuf>, CliError> {
     files.retain(|file| {
         file.extension().is_some_and(|it| it == "conf" || ignores_case && it.eq_ignore_ascii_case("conf"))
     });
-    crate::sort::by_key(&mut files, |file| {
+    macula_proto::sort::by_key(&mut files, |file| {
         let bytes = file.as_os_str().as_encoded_bytes().iter();
         bytes.map(|byte| (byte.to_ascii_uppercase(), *byte)).collect::<Vec<_>>()
     });

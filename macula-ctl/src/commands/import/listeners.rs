@@ -59,7 +59,7 @@ pub(super) fn convert(
     let plain = listeners.iter().find(|listener| listener.kind == ListenerKind::Mqtt);
     let plain_address = plain.map(|listener| listener.addresses[0]);
     // Where listeners conflict, those for other machines win.
-    crate::sort::by_key(&mut listeners, Listener::is_loopback);
+    macula_proto::sort::by_key(&mut listeners, Listener::is_loopback);
     let mut accesses: Vec<&mut Access> = listeners.iter_mut().map(|listener| &mut listener.access).collect();
     let access = SharedAccess::select(&mut accesses);
     for listener in &listeners {

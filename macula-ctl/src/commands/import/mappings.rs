@@ -30,7 +30,7 @@ pub(super) enum Direction {
 /// Returns mappings of which the first match treats a topic as mosquitto's `lines` do.
 pub(super) fn in_order(lines: &[Mapping]) -> Vec<Mapping> {
     let mut by_prefix: Vec<&Mapping> = lines.iter().collect();
-    crate::sort::by_key(&mut by_prefix, |line| line.prefix.is_empty() && line.prefix_there.is_empty());
+    macula_proto::sort::by_key(&mut by_prefix, |line| line.prefix.is_empty() && line.prefix_there.is_empty());
     let mut mappings = Vec::new();
     for line in by_prefix {
         for direction in [Direction::Out, Direction::In].into_iter().filter(|way| line.has(*way)) {
@@ -135,7 +135,7 @@ impl Mapping {
         };
         let mut ranked: Vec<(usize, &Self)> =
             lines.iter().enumerate().filter(|(_, line)| line.has(direction)).collect();
-        crate::sort::by_key(&mut ranked, rank);
+        macula_proto::sort::by_key(&mut ranked, rank);
         let narrowed = |(_, other): (usize, &Self)| {
             let common = intersection(&self.source(direction), &other.source(direction))?;
             let filter = common.strip_prefix(self.source_prefix(direction))?.to_owned();

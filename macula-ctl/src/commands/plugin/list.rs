@@ -132,7 +132,9 @@ fn node_rows(plugin: &Plugin) -> Vec<NodeRow<'_>> {
         Some(NodeRow { id, condition: *condition, status: plugin.info.nodes.get(id)? })
     });
     let mut rows: Vec<_> = rows.collect();
-    crate::sort::by_key(&mut rows, |row| (is_problem(row.condition), row.condition, &row.status.node_name));
+    macula_proto::sort::by_key(&mut rows, |row| {
+        (is_problem(row.condition), row.condition, &row.status.node_name)
+    });
     rows
 }
 

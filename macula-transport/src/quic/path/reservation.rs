@@ -73,7 +73,7 @@ struct Candidate {
 /// Returns the best [`RELAYS`] candidates. A current relay is replaced for latency only if the RTT improves
 /// by a third and by at least 10 ms, because every change is gossiped to the whole mesh.
 fn choose(mut candidates: Vec<Candidate>) -> Vec<NodeId> {
-    candidates.sort_by_key(|it| {
+    macula_proto::sort::by_key(&mut candidates, |it| {
         let advantage =
             if it.is_current { (it.rtt / 3).max(Duration::from_millis(10)) } else { Duration::ZERO };
         (it.is_silent, !it.is_public, it.rtt.saturating_sub(advantage), !it.is_current)

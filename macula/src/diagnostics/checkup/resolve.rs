@@ -62,7 +62,7 @@ pub(super) async fn check_names(resolver: &Resolver, seeds: Vec<Seed>) -> Vec<Ch
         }));
     }
     let mut findings = lookups.join_all().await;
-    findings.sort_by(|a, b| a.message.cmp(&b.message));
+    macula_proto::sort::by(&mut findings, |a, b| a.message.cmp(&b.message));
     if findings.is_empty() {
         findings.push(Finding::ok(Subject::Dns, "no seed has a name to look up"));
     }

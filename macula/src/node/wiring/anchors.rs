@@ -36,7 +36,7 @@ pub(crate) fn live(core: &Core) -> Vec<Anchor> {
         Some(anchor)
     };
     let mut anchors: Vec<Anchor> = members.iter().filter_map(anchor).collect();
-    anchors.sort_by_key(|anchor| !own.relays.contains(&anchor.contact.id.into()));
+    macula_proto::sort::by_key(&mut anchors, |anchor| !own.relays.contains(&anchor.contact.id.into()));
     anchors
 }
 

@@ -233,7 +233,7 @@ impl Peers for PeerView {
             .filter(|id| *id != me && self.trust_store.may_be_in(id, realm))
             .collect();
         // Cache the keys, because connections may change during the sort, which would make it panic.
-        others.sort_by_cached_key(|id| !self.transport.is_connected(id));
+        macula_proto::sort::by_key(&mut others, |id| !self.transport.is_connected(id));
         others
     }
 

@@ -205,7 +205,7 @@ impl Planner {
         }
         let has_vacancy = candidates.iter().any(|voter| voter.seat == Seat::LostVoter);
         let mut learners: Vec<_> = status.learners.iter().filter(|id| !self.gone.contains_key(id)).collect();
-        learners.sort_by_key(|learner| self.present.get(learner));
+        macula_proto::sort::by_key(&mut learners, |learner| self.present.get(learner));
         let learners = learners
             .into_iter()
             .map(|id| (id, if self.is_ready(id, status) { Seat::Ready } else { Seat::Learning }));

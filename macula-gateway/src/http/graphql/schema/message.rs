@@ -126,7 +126,7 @@ async fn list(hub: &Hub, pattern: &Pattern, after: &str) -> Result<(Listing, Pay
     let later = small.chain(large).filter(|(topic, _)| topic.as_str() > after);
     let mut entries: Vec<_> =
         later.map(|(topic, bytes)| ListedTopic { topic: topic.clone(), bytes }).collect();
-    entries.sort_by(|one, other| one.topic.cmp(&other.topic));
+    macula_proto::sort::by(&mut entries, |one, other| one.topic.cmp(&other.topic));
     let loaded = found.values.into_iter().map(|value| (value.topic, Some(value.payload))).collect();
     Ok((Listing { entries: entries.into(), is_complete: found.failed == 0 }, loaded))
 }

@@ -159,7 +159,7 @@ impl MeshView {
     fn spares<'a>(&self, members: impl Iterator<Item = &'a Member>, worst: Uplink) -> Vec<ReplicaNode> {
         let mut spares: Vec<_> = members.filter_map(|member| spare(member, &self.hash)).collect();
         spares.retain(|spare| spare.id != self.me && spare.uplink <= worst);
-        spares.sort_by_key(|spare| (!spare.is_durable, spare.uplink, spare.id));
+        macula_proto::sort::by_key(&mut spares, |spare| (!spare.is_durable, spare.uplink, spare.id));
         spares.iter().map(replica_node).collect()
     }
 

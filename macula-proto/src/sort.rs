@@ -2,13 +2,14 @@
 
 use std::cmp::Ordering;
 
-pub(crate) fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
+/// Sorts like [`slice::sort_by`].
+pub fn by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
     let places = sorted_places(items.len(), &|a, b| compare(&items[a], &items[b]));
     permute(items, places);
 }
 
-/// Computes each item's key once.
-pub(crate) fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
+/// Sorts like [`slice::sort_by_cached_key`].
+pub fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     let keys: Vec<K> = items.iter().map(key).collect();
     permute(items, sorted_places(keys.len(), &|a, b| keys[a].cmp(&keys[b])));
 }
