@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::Command;
 
 use self::rounds::{Operation, Round};
+use crate::mqtt::rounds::MqttRound;
 use crate::program::Program;
 use crate::protocol::text;
 use crate::report::markdown;
@@ -18,25 +19,42 @@ const QUANTITIES: [&str; 4] = ["instructions", "allocations", "system calls", "w
 /// A value for each of the [`QUANTITIES`].
 type Counts = [f64; 4];
 
+#[derive(Clone, Copy)]
+enum Work {
+    Nodes(Round),
+    /// Runs in this executable, since the program has no gateway.
+    Mqtt(MqttRound),
+}
+
 struct Budget {
     title: &'static str,
-    round: Round,
+    round: Work,
     /// Number of rounds in the short run. The long run has five times as many.
     rounds: u32,
-    /// Limits per operation for both nodes together, on x86-64.
+    /// Limits per operation for both nodes together, or for the gateway, on x86-64.
     limits: Counts,
 }
 
-const fn round(operation: Operation, payload_bytes: usize, operations: u32) -> Round {
-    Round { operation, payload_bytes, operations }
+const fn round(operation: Operation, payload_bytes: usize, operations: u32) -> Work {
+    Work::Nodes(Round { operation, payload_bytes, operations })
 }
 
-const BUDGETS: [Budget; 5] = [
+const fn mqtt(qos: u8, subscribers: u32, has_new_topics: bool) -> Work {
+    Work::Mqtt(MqttRound { qos, subscribers, has_new_topics })
+}
+
+const BUDGETS: [Budget; 11] = [
     Budget {
         title: "256 B message, in bursts of 512",
         round: round(Operation::Publish, 256, 512),
         rounds: 40,
         limits: [4_500.0, 0.16, 0.07, 0.03],
+    },
+    Budget {
+        title: "the same with `publish_with`",
+        round: round(Operation::PublishWith, 256, 512),
+        rounds: 40,
+        limits: [0.0; 4],
     },
     Budget {
         title: "8 KiB message, in bursts of 32",
@@ -62,10 +80,38 @@ const BUDGETS: [Budget; 5] = [
         rounds: 400,
         limits: [93_000.0, 25.2, 15.0, 7.0],
     },
+    Budget {
+        title: "MQTT delivery at QoS 0, in bursts of 20",
+        round: mqtt(0, 1, false),
+        rounds: 200,
+        limits: [0.0; 4],
+    },
+    Budget { title: "the same at QoS 1", round: mqtt(1, 1, false), rounds: 200, limits: [0.0; 4] },
+    Budget {
+        title: "the same at QoS 0, to 100 subscribers",
+        round: mqtt(0, 100, false),
+        rounds: 10,
+        limits: [0.0; 4],
+    },
+    Budget {
+        title: "the same at QoS 1, to 100 subscribers",
+        round: mqtt(1, 100, false),
+        rounds: 10,
+        limits: [0.0; 4],
+    },
+    Budget {
+        title: "the same at QoS 0, on new topics",
+        round: mqtt(0, 1, true),
+        rounds: 200,
+        limits: [0.0; 4],
+    },
 ];
 
 /// Prints the counts, and fails if any exceeds its budget.
 pub(crate) fn run(program: &Program) -> Result<(), String> {
+    if cfg!(debug_assertions) {
+        return Err("the budgets are for a release build: add `--release`".into());
+    }
     let program = program.path()?;
     let mut rows = vec![["operation"].iter().chain(&QUANTITIES).map(ToString::to_string).collect()];
     let mut exceeded = Vec::new();
@@ -75,7 +121,7 @@ pub(crate) fn run(program: &Program) -> Result<(), String> {
         let long = count(&program, round, 5 * rounds)?;
         let mut row = vec![title.to_owned()];
         for (at, quantity) in QUANTITIES.iter().enumerate() {
-            let each = (long[at] - short[at]) / f64::from(4 * rounds * round.operations);
+            let each = (long[at] - short[at]) / f64::from(4 * rounds * round.operations());
             row.push(format!("{each:.*}", if each < 100.0 { 2 } else { 0 }));
             if each > limits[at] {
                 exceeded.push(format!("{title}: {each:.2} {quantity}, with a budget of {}", limits[at]));
@@ -87,14 +133,35 @@ pub(crate) fn run(program: &Program) -> Result<(), String> {
     if exceeded.is_empty() { Ok(()) } else { Err(exceeded.join("\n")) }
 }
 
-fn count(program: &Path, round: Round, rounds: u32) -> Result<Counts, String> {
-    let arguments = ["costs-rounds".to_owned(), serde_json::to_string(&(round, rounds)).map_err(text)?];
-    let wakeups = output(Command::new(program).args(&arguments))?.trim().parse().map_err(text)?;
+impl Work {
+    const fn operations(self) -> u32 {
+        match self {
+            Self::Nodes(round) => round.operations,
+            Self::Mqtt(round) => round.deliveries(),
+        }
+    }
+
+    /// Runs the rounds in the process that `command` starts, and returns its wake-ups.
+    fn run(self, command: &mut Command, rounds: u32) -> Result<f64, String> {
+        match self {
+            Self::Nodes(round) => {
+                command.arg("costs-rounds").arg(serde_json::to_string(&(round, rounds)).map_err(text)?);
+                output(command)?.trim().parse().map_err(text)
+            }
+            Self::Mqtt(round) => round.run(command, rounds, |pid| rounds::wakeups(pid) as f64).map_err(text),
+        }
+    }
+}
+
+fn count(program: &Path, work: Work, rounds: u32) -> Result<Counts, String> {
+    let own = std::env::current_exe().map_err(text)?;
+    let program = if matches!(work, Work::Mqtt(_)) { &own } else { program };
+    let wakeups = work.run(&mut Command::new(program), rounds)?;
     let file = tempfile::NamedTempFile::new().map_err(text)?;
     let mut callgrind = Command::new("valgrind");
-    callgrind.args(["--tool=callgrind", "--collect-systime=yes", "--compress-strings=no"]);
+    callgrind.args(["--quiet", "--tool=callgrind", "--collect-systime=yes", "--compress-strings=no"]);
     callgrind.arg(format!("--callgrind-out-file={}", file.path().display()));
-    output(callgrind.arg(program).args(&arguments))?;
+    work.run(callgrind.arg(program), rounds)?;
     let profile = std::fs::read_to_string(file.path()).map_err(text)?;
     let [instructions, allocations, system_calls] =
         parse(&profile).ok_or("cannot parse callgrind's profile")?;

@@ -16,6 +16,7 @@ mod flow;
 mod idle;
 mod rabbitmq;
 mod retained;
+pub(crate) mod rounds;
 mod table;
 
 use std::time::Duration;

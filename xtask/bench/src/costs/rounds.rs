@@ -3,7 +3,7 @@
 //! The [program](crate::program) compiles this file too.
 
 use bytes::Bytes;
-use macula::{Call, Node, Reply};
+use macula::{Call, Node, Publish, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -15,6 +15,7 @@ const PROCEDURE: &str = "bench.echo";
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Operation {
     Publish,
+    PublishWith,
     Call,
 }
 
@@ -43,9 +44,14 @@ async fn repeat(round: Round, count: u32) -> Result<u64, Box<dyn std::error::Err
     let payload = Bytes::from(vec![7; round.payload_bytes]);
     for _ in 0..count {
         match round.operation {
-            Operation::Publish => {
+            Operation::Publish | Operation::PublishWith => {
                 for _ in 0..round.operations {
-                    let published = source.publish(TOPIC, payload.clone()).await?;
+                    let published = match round.operation {
+                        Operation::PublishWith => {
+                            source.publish_with(Publish::new(TOPIC, payload.clone())?).await?
+                        }
+                        _ => source.publish(TOPIC, payload.clone()).await?,
+                    };
                     assert_eq!(published.peers, 1, "a round fits in the queues");
                 }
                 for _ in 0..round.operations {
@@ -62,12 +68,12 @@ async fn repeat(round: Round, count: u32) -> Result<u64, Box<dyn std::error::Err
             }
         }
     }
-    Ok(wakeups())
+    Ok(wakeups(std::process::id()))
 }
 
-/// Returns how often the running threads of this process have gone to sleep.
-fn wakeups() -> u64 {
-    let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+/// Returns how often the running threads of a process have gone to sleep.
+pub(crate) fn wakeups(pid: u32) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let of_thread = |thread: std::fs::DirEntry| {
         let status = std::fs::read_to_string(thread.path().join("status")).ok()?;
         status
