@@ -106,7 +106,9 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let may_clear = self.core.check(realm, Action::Publish(topic)).is_ok();
         let is_found = last_value(claims.iter()).is_some();
         let may_exist = is_found || is_cut_off;
-        if !may_exist || !may_clear {
+        // A new or restored node of a scope may have yet to get the value from another member.
+        let is_scoped = shared.store_of(realm, topic) != realm;
+        if !(may_exist || is_scoped) || !may_clear {
             return Ok(false);
         }
         let mut content = self.core.content(realm, topic, Payload::new(""));
@@ -114,7 +116,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         let attempt = self
             .store_after(shared, &mut content, None, &before, &|rank| Some(rank.time()), context.defers_sync)
             .await;
-        if let Some((rank, stored)) = attempt {
+        if let Some((rank, stored)) = attempt.filter(|_| may_exist) {
             stored?;
             self.mirror_to_legacy(shared, &rank, &content, false, claims).await;
         }
