@@ -78,7 +78,12 @@ impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
         let entry = || Arc::new(Cached { value: make(), used: nanos(now).into(), is_touched: false.into() });
         let entry = self.entries.entry(name.clone()).or_insert_with(entry).clone();
         if self.entries.len() > self.entries_max {
-            let mut used: Vec<u64> = self.entries.iter().map(|entry| entry.last_used(now)).collect();
+            let mut used = Vec::with_capacity(self.entries_max + 1);
+            // Unlike an iterator, this does not clone the shard's guard for each entry.
+            self.entries.retain(|_, entry| {
+                used.push(entry.last_used(now));
+                true
+            });
             let share = used.len() / EVICTED_SHARE;
             if share < used.len() {
                 let (_, &mut oldest, _) = used.select_nth_unstable(share);

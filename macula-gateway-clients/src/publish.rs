@@ -227,18 +227,20 @@ pub async fn publish(
     if let Some(lifetime) = lifetime.filter(|_| is_retained) {
         publish = publish.retain_for(lifetime);
     }
-    let is_awaited = qos != QoS::AtMostOnce;
-    match on_miss {
-        None => send(node, publish, is_awaited).await,
-        Some(on_miss) if !is_awaited => send(node, publish.local_first(on_miss), false).await,
-        Some(on_miss) => {
-            let acknowledged = node.publish_acknowledged(publish.local_first(on_miss), ACK_TIMEOUT).await?;
-            // The client must not be told that there are no subscribers while they are unknown.
-            let unknown = usize::from(acknowledged.unresolved > 0);
-            let reached = Reached::of(node, Acknowledged { unresolved: 0, ..acknowledged })?;
-            Ok(Reached { recipients: reached.recipients.max(unknown), ..reached })
-        }
+    let is_local_first = on_miss.is_some();
+    let publish = match on_miss {
+        Some(on_miss) => publish.local_first(on_miss),
+        None if qos == QoS::AtMostOnce => publish,
+        None => publish.all_or_none(),
+    };
+    if qos == QoS::AtMostOnce {
+        return Ok(node.publish_with(publish).await?.into());
     }
+    let mut acknowledged = node.publish_acknowledged(publish, ACK_TIMEOUT).await?;
+    // The client must not be told that there are no subscribers while they are unknown.
+    let is_unknown = is_local_first && std::mem::take(&mut acknowledged.unresolved) > 0;
+    let reached = Reached::of(node, acknowledged)?;
+    Ok(Reached { recipients: reached.recipients.max(is_unknown.into()), ..reached })
 }
 
 fn add_if_room(payload: &mut Payload, header: &str, value: String) {

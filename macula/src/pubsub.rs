@@ -187,66 +187,63 @@ impl Node {
     /// looked up in time. A topic without subscribers is not an error.
     pub async fn publish(&self, topic: &str, payload: impl IntoPayload) -> Result<Published, Error> {
         let (bytes, content_type) = payload.into_payload()?;
-        let sending = match self.begin_repeated(topic, &bytes, content_type) {
-            Some(Sending::Done(published)) => return Ok(published),
-            Some(sending) => sending,
-            None => self.begin_to(topic, typed(bytes, content_type))?,
-        };
-        Ok(sending.end().await?)
+        match self.begin_bytes(topic, &bytes, content_type) {
+            Ok(Sending::Done(published)) => Ok(published),
+            sending => Ok(sending?.end().await?),
+        }
     }
 
     /// Like [`publish`](Self::publish), with the realm, headers, id and queueing options of a [`Publish`].
     ///
     /// # Errors
     /// [`Error::Publish`] as for [`publish`](Self::publish), or if the node is not in the realm.
-    pub async fn publish_with(&self, message: Publish) -> Result<Published, Error> {
+    pub async fn publish_with(&self, mut message: Publish) -> Result<Published, Error> {
         if message.is_retained {
             return Ok(self.publish_retained(message).await?.published);
         }
-        let mut context = SendContext::new(message.context.turn.clone());
-        context.on_miss.clone_from(&message.context.on_miss);
-        let pubsub = self.inner.core.pubsub.with_context(context);
-        Ok(self.begin(&pubsub, message)?.end().await?)
+        // Only an acknowledged message can be withheld from all subscribers.
+        message.context.all_or_none = false;
+        let pubsub = self.inner.core.pubsub.with_context(message.context.take());
+        match self.begin(&pubsub, &mut message) {
+            Ok(Sending::Done(published)) => Ok(published),
+            sending => Ok(sending?.end().await?),
+        }
     }
 
-    // These three are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
+    // These two are neither `async` nor generic, so that the pub/sub layer is compiled in this crate. See
     // `Answer`.
 
-    fn begin_repeated(&self, topic: &str, bytes: &Bytes, content_type: &str) -> Option<Sending<'_>> {
+    fn begin_bytes(
+        &self,
+        topic: &str,
+        bytes: &Bytes,
+        content_type: &'static str,
+    ) -> Result<Sending<'_>, Error> {
         let Inner { core, realm, .. } = &*self.inner;
         if spans::are_on() || core.durable.may_match(realm, topic, false) {
-            return None;
+            return self
+                .begin(&core.pubsub, &mut Publish::to(topic.parse()?, typed(bytes.clone(), content_type)));
         }
-        core.pubsub.begin_repeated(realm, topic, bytes, content_type)
-    }
-
-    fn begin_to(&self, topic: &str, payload: Payload) -> Result<Sending<'_>, Error> {
-        let pubsub = &self.inner.core.pubsub;
-        let realm = &self.inner.realm;
-        if self.inner.core.durable.may_match(realm, topic, false) {
-            return self.begin(pubsub, Publish::to(topic.parse()?, payload));
-        }
-        spans::publish(topic, payload, |payload| {
-            pubsub.begin_to(realm, topic, payload, PublishOptions::default())
-        })
+        core.pubsub.begin_bytes(realm, topic, bytes, content_type)
     }
 
     fn begin<'a>(
         &self,
         pubsub: &'a PubSub<AnyTransport, AnyDirectory>,
-        message: Publish,
+        message: &mut Publish,
     ) -> Result<Sending<'a>, Error> {
-        let realm = message.realm.unwrap_or_else(|| self.realm());
-        let Publish { topic, payload, options, exemption, time, .. } = message;
+        let payload = std::mem::take(&mut message.payload);
+        let realm = message.realm.as_ref().unwrap_or(&self.inner.realm);
+        let Publish { ref topic, options, ref exemption, time, .. } = *message;
         spans::publish(topic.as_str(), payload, |payload| {
             let recorded = self.inner.core.recorder.record(
-                &realm,
-                &topic,
+                realm,
+                topic,
                 &payload,
                 Mode { time, ..Mode::default() },
                 exemption.as_ref(),
             )?;
-            Ok(with_recorded(pubsub.begin(&realm, &topic, payload, options)?, recorded))
+            Ok(with_recorded(pubsub.begin(realm, topic, payload, options)?, recorded))
         })
     }
 

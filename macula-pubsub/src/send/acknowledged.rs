@@ -298,11 +298,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                 (group, node)
             });
         }
-        self.settle_delivery(delivery, (Instant::now() + terms.options.wait).min(deadline)).await;
+        let mut now = Instant::now();
+        if let Some(delivery) = Some(delivery).filter(|it| !it.is_settled()) {
+            // Boxed to keep the future of a local message small.
+            Box::pin(self.settle_delivery(delivery, (now + terms.options.wait).min(deadline))).await;
+            now = Instant::now();
+        }
         let links: Vec<Arc<Link>> =
             unacked_copies.iter().map(|unacked_copy| unacked_copy.link.clone()).collect();
-        let connect_by = Instant::now() + CONNECT_GRACE_PERIOD;
-        let prompt_by = Instant::now() + RECONNECT_INTERVAL;
+        let connect_by = now + CONNECT_GRACE_PERIOD;
+        let prompt_by = now + RECONNECT_INTERVAL;
         for (mut unacked_copy, link) in unacked_copies.into_iter().zip(&links) {
             let peer = unacked_copy.link.peer();
             let outcome = tokio::select! {

@@ -61,7 +61,18 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         payload: Payload,
         options: PublishOptions,
     ) -> Result<Sending<'_>, PublishError> {
-        self.begin_on(&self.inner.route_for(realm, topic, &payload)?, payload, options)
+        let Some(route) = self.inner.recent.find(realm, topic.as_str()) else {
+            self.inner.core.may_publish(realm, topic, &payload)?;
+            return self.begin_on(&self.inner.route(realm, topic), payload, options);
+        };
+        if self.context.is_empty()
+            && payload.headers.is_empty()
+            && let Some(sending) = self.repeat_on(&route, &payload.bytes, &payload.content_type, options)
+        {
+            return Ok(sending);
+        }
+        self.inner.core.may_publish_on(&route, &payload)?;
+        self.begin_on(&route, payload, options)
     }
 
     /// Like [`begin`](Self::begin), but takes the topic as a string. Recently used topics are not parsed

@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::progress::Progress;
 use crate::interest::route::{Order, Route};
 use crate::pubsub::Inner;
-use crate::{PubSub, PublishOptions, Sending};
+use crate::{Payload, PubSub, PublishError, PublishOptions, Sending};
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Starts publishing a message without headers, if it can reuse the work for the topic's previous message. Otherwise,
@@ -30,6 +30,33 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     ) -> Option<Sending<'_>> {
         let route = self.inner.recent.find(realm, topic)?;
         self.repeat_on(&route, bytes, content_type, PublishOptions::default())
+    }
+
+    /// Like [`begin_repeated`](Self::begin_repeated), but continues on the general path with the route that it has found.
+    ///
+    /// # Errors
+    /// As for [`begin_to`](Self::begin_to).
+    pub fn begin_bytes<E: From<PublishError> + From<macula_proto::NameError>>(
+        &self,
+        realm: &Realm,
+        topic: &str,
+        bytes: &Bytes,
+        content_type: &str,
+    ) -> Result<Sending<'_>, E> {
+        let options = PublishOptions::default();
+        let payload = || match content_type {
+            "" => Payload::new(bytes.clone()),
+            _ => Payload::new(bytes.clone()).content_type(content_type),
+        };
+        let Some(route) = self.inner.recent.find(realm, topic) else {
+            return Ok(self.begin(realm, &topic.parse()?, payload(), options)?);
+        };
+        if let Some(sending) = self.repeat_on(&route, bytes, content_type, options) {
+            return Ok(sending);
+        }
+        let payload = payload();
+        self.inner.core.may_publish_on(&route, &payload)?;
+        Ok(self.begin_on(&route, payload, options)?)
     }
 
     #[inline]

@@ -6,6 +6,8 @@
 use std::collections::VecDeque;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula_proto::Name;
 use parking_lot::Mutex;
@@ -45,6 +47,9 @@ pub struct Turn(Option<Arc<Position>>);
 struct Position {
     sequence: Arc<Sequence>,
     number: u64,
+    /// Whether no message was waiting when this one began. Like `has_ended`, it saves taking the lock.
+    is_first: bool,
+    has_ended: AtomicBool,
 }
 
 impl Sequence {
@@ -53,8 +58,14 @@ impl Sequence {
         let mut unsent = self.unsent.lock();
         unsent.last_number += 1;
         let number = unsent.last_number;
+        let is_first = unsent.turns.is_empty();
         unsent.turns.push_back((number, topic.clone()));
-        Turn(Some(Arc::new(Position { sequence: self.clone(), number })))
+        Turn(Some(Arc::new(Position {
+            sequence: self.clone(),
+            number,
+            is_first,
+            has_ended: AtomicBool::new(false),
+        })))
     }
 }
 
@@ -77,7 +88,7 @@ impl Turn {
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         let is_due = |position: &Arc<Position>| {
-            !follows(&position.sequence.unsent.lock().turns, position.number, None)
+            position.is_first || !follows(&position.sequence.unsent.lock().turns, position.number, None)
         };
         self.0.as_ref().is_none_or(is_due)
     }
@@ -93,7 +104,9 @@ impl Turn {
     }
 
     async fn wait_for(&self, topic: Option<&Name>) {
-        if let Some(released) = self.0.as_ref().and_then(|position| position.register(topic)) {
+        if let Some(released) =
+            self.0.as_ref().filter(|it| !it.is_first).and_then(|position| position.register(topic))
+        {
             let _ = released.await;
         }
     }
@@ -113,7 +126,11 @@ impl Position {
     }
 
     fn end(&self) {
+        if self.has_ended.load(Relaxed) {
+            return;
+        }
         let mut unsent = self.sequence.unsent.lock();
+        self.has_ended.store(true, Relaxed);
         let Unsent { turns, waiters, .. } = &mut *unsent;
         let Ok(index) = turns.binary_search_by_key(&self.number, |(number, _)| *number) else { return };
         turns.remove(index);

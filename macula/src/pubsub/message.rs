@@ -28,11 +28,31 @@ pub struct Publish {
     pub(crate) options: PublishOptions,
     pub(crate) lifetime: Option<Duration>,
     pub(crate) is_retained: bool,
-    pub(crate) context: SendContext,
+    pub(crate) context: CallerContext,
     pub(crate) exemption: Option<Exemption>,
     pub(crate) time: Option<PublicationTime>,
     /// The stored copy that all clones share, if [`store_once`](Self::store_once) was called.
     pub(crate) recorded: Option<Arc<Mutex<Option<Recorded>>>>,
+}
+
+/// The fields of a [`SendContext`] that the caller chooses. They are kept apart because a message is moved many times.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CallerContext {
+    turn: Turn,
+    pub(crate) on_miss: Option<MissHandler>,
+    pub(crate) all_or_none: bool,
+    defers_sync: bool,
+}
+
+impl CallerContext {
+    #[inline]
+    pub(crate) fn take(&mut self) -> SendContext {
+        let mut context = SendContext::new(std::mem::take(&mut self.turn));
+        context.on_miss = self.on_miss.take();
+        context.all_or_none = self.all_or_none;
+        context.defers_sync = self.defers_sync;
+        context
+    }
 }
 
 impl Publish {
@@ -65,7 +85,7 @@ impl Publish {
             options,
             lifetime: None,
             is_retained: false,
-            context: SendContext::default(),
+            context: CallerContext::default(),
             exemption: None,
             time: None,
             recorded: None,

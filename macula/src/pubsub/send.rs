@@ -33,9 +33,9 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
         let recorded = record(&inner, &message, Mode::default())?;
         node.on_node(async move {
             let recorded = join_and_record(&inner, &message, None, recorded).await?;
-            let Publish { topic, realm, payload, options, lifetime, context, .. } = message;
+            let Publish { topic, realm, payload, options, lifetime, mut context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let pubsub = inner.core.pubsub.with_context(context);
+            let pubsub = inner.core.pubsub.with_context(context.take());
             let mut retained = match lifetime {
                 Some(lifetime) => {
                     pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?
@@ -141,6 +141,7 @@ async fn send_acknowledged(
     }
 
     let Publish { topic, realm, payload, options, lifetime, is_retained, mut context, .. } = message;
+    let mut context = context.take();
     let realm = realm.as_ref().unwrap_or(&inner.realm);
     // A message that is stored for some destinations can no longer be withheld from all.
     context.all_or_none &= recorded.is_none() && fallback.is_none();
