@@ -254,6 +254,11 @@ impl AntiEntropy {
         placement.is_mine(shard) && (self.shard_sync[shard.index()].is_complete() || is_alone())
     }
 
+    /// Returns whether a comparison of a shard with another replica has succeeded.
+    pub(crate) fn is_compared(&self, shard: Shard) -> bool {
+        self.shard_sync[shard.index()].confirmed_replicas() > 0
+    }
+
     /// Returns the number of shards that this node replicates, and how many of them are complete.
     pub(crate) fn shard_counts(&self, placement: &Placement) -> (usize, usize) {
         let is_mine = |shard: &Shard| placement.is_mine(*shard);

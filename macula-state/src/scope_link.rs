@@ -28,13 +28,16 @@ pub(crate) struct OwnWrites {
     pub(crate) has_blind: bool,
     /// The sum of the time's steps at the last sweep.
     pub(crate) steps_ms: i64,
-    pub(crate) ticks: u32,
+    /// Number of ticks in this run.
+    pub(crate) ticks: u64,
 }
 
 pub(crate) struct OwnWrite {
     pub(crate) register: Register,
     /// Whether the register is one of the mesh that the scope shares.
     pub(crate) is_shared: bool,
+    /// Whether another member of the scope may have an older value that this node lacks.
+    pub(crate) is_early: bool,
     pub(crate) is_blind: bool,
     /// The time of the write, when the sum of the time's steps was `steps_ms`.
     pub(crate) at: UnixMillis,

@@ -273,3 +273,22 @@ async fn value_of_a_revoked_board_yields_even_if_its_clock_was_ahead() {
     site.write("van.door", "new", None).await;
     assert_eq!([server.read("van.door"), site.read("van.door")], ["new!"; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_early_write_outranks_the_older_value_of_a_member_whose_clock_was_ahead() {
+    let [member, site] = Node::pair(0);
+    for (name, content) in [("ahead", "new"), ("van.ahead", "new"), ("later", "old")] {
+        site.write(name, content, None).await;
+    }
+    for (name, lead_ms, content) in
+        [("ahead", HOUR_MS, "old"), ("van.ahead", HOUR_MS, "old"), ("later", 0, "new")]
+    {
+        let at = UnixMillis(site.running.node.time().0.saturating_add_signed(lead_ms));
+        let written = Written { at, by: member.host.id, number: 1, until: None };
+        let value = encode(written, &format!("{content}!"));
+        site.running.node.on_sealed(member.host.id, site.realm(), &name.parse().unwrap(), value);
+        assert!(site.read(name).starts_with(content));
+        sleep(SETTLED).await;
+        assert!(site.read(name).starts_with("new"), "{name}");
+    }
+}
