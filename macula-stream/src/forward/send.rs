@@ -42,6 +42,9 @@ const STREAM_RUNS_MAX: usize = RUNS_MAX / 2;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay after a node refuses a stream or fails to store its entries. Avoids resending them in a tight loop.
 const REFUSED_DELAY: Duration = Duration::from_secs(5);
+/// Delay of an invitation beyond which a stream is opened once more. The receiver measures times in transit from the first
+/// frame, and would underestimate them if that was held up.
+const OPENING_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum age, in milliseconds, at which a batch is compressed. Newer batches are latency-sensitive live traffic.
@@ -110,6 +113,7 @@ impl<T: Transport> Forwarder<T> {
     /// Forwards entries until the backlog is empty and the idle timeout expires.
     async fn run(self) -> ReaderId {
         let mut rights = ReadRights::default();
+        let mut is_reopened = false;
         while let Some((mut route, must_wait)) = self.route() {
             let owner = route.node;
             let peer_connected = self.shared.peer_connected.notified();
@@ -122,7 +126,7 @@ impl<T: Transport> Forwarder<T> {
             }
             let ended = match is_local {
                 true => self.pass_to_local(&route, &rights).await,
-                false => self.session(&mut route, &mut rights).await,
+                false => self.session(&mut route, &mut rights, &mut is_reopened).await,
             };
             // Persist the cursor before sending further runs. The store reports its own failures.
             let _ = self.shared.store.sync().await;
@@ -166,7 +170,12 @@ impl<T: Transport> Forwarder<T> {
     }
 
     /// Forwards entries over a single stream until either side closes it.
-    async fn session(&self, route: &mut Route, rights: &mut ReadRights) -> Result<(), SessionError> {
+    async fn session(
+        &self,
+        route: &mut Route,
+        rights: &mut ReadRights,
+        is_reopened: &mut bool,
+    ) -> Result<(), SessionError> {
         let due = self.shared.due_barriers(self.reader).await?;
         let tally = self.shared.store.ledger().reader(self.reader).and_then(|reader| reader.progress.tally);
         // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
@@ -184,6 +193,10 @@ impl<T: Transport> Forwarder<T> {
             Recipient::Peer(self.shared.message_clock.compare(route.node, unix_ms, opened.elapsed()));
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
+        *is_reopened = !*is_reopened && route.opened_at.elapsed() > OPENING_DELAY_MAX;
+        if *is_reopened {
+            return Ok(tx.finish()?);
+        }
 
         let Route { node, recipient, opened_at, .. } = *route;
         let stream =
