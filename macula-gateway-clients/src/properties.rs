@@ -74,6 +74,13 @@ pub fn head(message: &Routed, version: Version) -> (&[u8], &[u8]) {
 
 fn topic(message: &Routed) -> Vec<u8> {
     let name = message.topic.as_str();
+    // Most names have no escapes, and differ from their topics only in the separator.
+    if !name.as_bytes().windows(2).any(|pair| pair == b"-_") {
+        let mut field = Vec::with_capacity(2 + name.len());
+        put_field(&mut field, name.as_bytes());
+        field[2..].iter_mut().filter(|byte| **byte == b'.').for_each(|byte| *byte = b'/');
+        return field;
+    }
     let mut topic = topics::topic(name);
     if !is_portable(&topic) {
         // Only other protocols can publish on such a topic. Leave the offending levels escaped.

@@ -33,8 +33,16 @@ impl<T: 'static> InOrder<T> {
     }
 
     /// Returns whether `predicate` holds for a result that is waiting for earlier futures.
-    pub(super) fn has_result(&self, predicate: fn(&T) -> bool) -> bool {
+    pub(super) fn has_result(&self, predicate: impl Fn(&T) -> bool) -> bool {
         self.0.iter().any(|work| matches!(work, Work::Done(done) if predicate(done)))
+    }
+
+    /// Takes the result of the oldest future, if that is known to have finished.
+    pub(super) fn try_next(&mut self) -> Option<T> {
+        match self.0.allocated()?.pop_front_if(|work| matches!(work, Work::Done(_)))? {
+            Work::Done(done) => Some(done),
+            Work::Running(_) => None,
+        }
     }
 
     /// Polls `work` once. Returns its result if it is ready and the queue is empty, and queues it otherwise.
@@ -55,10 +63,10 @@ impl<T: 'static> InOrder<T> {
     }
 
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<T> {
-        let Some(queue) = self.0.allocated() else { return Poll::Pending };
-        if let Some(Work::Done(done)) = queue.pop_front_if(|work| matches!(work, Work::Done(_))) {
+        if let Some(done) = self.try_next() {
             return Poll::Ready(done);
         }
+        let Some(queue) = self.0.allocated() else { return Poll::Pending };
         for work in &mut *queue {
             if let Work::Running(running) = work
                 && let Poll::Ready(done) = running.as_mut().poll(context)
@@ -66,14 +74,7 @@ impl<T: 'static> InOrder<T> {
                 *work = Work::Done(done);
             }
         }
-        match queue.pop_front() {
-            Some(Work::Done(done)) => Poll::Ready(done),
-            Some(running @ Work::Running(_)) => {
-                queue.push_front(running);
-                Poll::Pending
-            }
-            None => Poll::Pending,
-        }
+        self.try_next().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

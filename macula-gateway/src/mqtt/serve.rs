@@ -192,7 +192,12 @@ impl ClientConnection {
             tokio::select! {
                 biased;
                 () = &mut cancelled => return Err(CloseReason::Server(self.disconnect_reason())),
-                published = self.work.next() => self.answer(published),
+                published = self.work.next() => {
+                    self.answer(published);
+                    while let Some(published) = self.work.try_next() {
+                        self.answer(published);
+                    }
+                }
                 packet_id = self.received.next() => self.machine.received(packet_id, &mut self.transport.out),
                 packet_id = self.released.next() => self.release(packet_id),
                 next = self.attached.next_or_unreleased(&mut deliveries, DELIVERIES_MAX), if has_room => {

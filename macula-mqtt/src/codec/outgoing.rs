@@ -142,7 +142,7 @@ impl Outbox {
         }
         let flags = (u8::from(message.dup) << 3) | (message.qos.number() << 1) | u8::from(message.retain);
         self.head(0x30 | flags, length);
-        for part in parts {
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
             self.put(part);
         }
         self.put_payload(message.payload);

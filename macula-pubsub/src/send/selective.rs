@@ -123,6 +123,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     fn copies(&self, plan: &Plan, is_acknowledged: bool) -> Copies {
         let Plan { content, remote, local, .. } = plan;
+        if remote.is_plain() && local.groups(&content.payload).is_empty() {
+            return Copies {
+                local: Scope { grouped: is_acknowledged, ..Scope::default() },
+                ..Copies::default()
+            };
+        }
         // A large message bypasses the trees, because a member of an older release could not forward it.
         let is_large = plan.is_large();
         let Chosen { links, mut groups } =
