@@ -157,7 +157,9 @@ impl MessageClock {
             let (timeline, timer) = self.advance();
             let mut peers = self.peers();
             let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
-            if reference > 0 && has_source && timeline.is_borrowed() {
+            let is_vindicated =
+                timeline.is_vindicated_by(PeerClock::new(timer, UnixMillis(reference), delay));
+            if reference > 0 && has_source && timeline.is_borrowed() && !is_vindicated {
                 return peers.record(peer, difference(UnixMillis(reference), timer), delay);
             }
         }

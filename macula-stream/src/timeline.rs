@@ -155,22 +155,24 @@ impl Timeline {
 
     /// Compares clocks with a peer, which has read `theirs` up to `delay` before this node has read `timer`.
     pub(crate) fn compare(&mut self, timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> PeerClock {
-        let low = difference(theirs, timer);
-        let peer = PeerClock { low, high: low.saturating_add_unsigned(delay.as_millis() as u64) };
-        // A clock that seemed to have fallen back was right, and the last run's was ahead.
-        if self.trust == ClockTrust::Likely
-            && !self.current.is_trusted
-            && peer.agrees_with(Period { correction: self.wall_lead, ..self.current })
-        {
+        let peer = PeerClock::new(timer, theirs, delay);
+        if self.is_vindicated_by(peer) {
             self.current.correction = self.wall_lead;
             self.current.is_trusted = true;
         }
         if !self.current.is_trusted && !peer.agrees_with(self.current) {
-            self.current.correction = low;
+            self.current.correction = peer.low;
         }
         self.is_disputed = !peer.agrees_with(self.current);
         self.current.is_confirmed |= !self.is_disputed;
         peer
+    }
+
+    /// Returns whether a clock that seemed to have fallen back was right, and the last run's was ahead.
+    pub(crate) fn is_vindicated_by(&self, peer: PeerClock) -> bool {
+        self.trust == ClockTrust::Likely
+            && !self.current.is_trusted
+            && peer.agrees_with(Period { correction: self.wall_lead, ..self.current })
     }
 
     /// Returns whether the current time is that of a peer.
@@ -269,6 +271,12 @@ impl Period {
 }
 
 impl PeerClock {
+    /// Describes a peer that has read `theirs` up to `delay` before this node has read `timer`.
+    pub(crate) fn new(timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> Self {
+        let low = difference(theirs, timer);
+        Self { low, high: low.saturating_add_unsigned(delay.as_millis() as u64) }
+    }
+
     fn date(self, timer: UnixMillis) -> PublicationTime {
         PublicationTime::uncertain(UnixMillis(timer.0.saturating_add_signed(self.low)))
     }
