@@ -22,10 +22,6 @@ use crate::config::DurableConfig;
 use crate::names::{UNROUTED_QUEUE, UNROUTED_SCOPE_QUEUE};
 use crate::store::{CAUGHT_UP_KEY, COMPARED_KEY, Destination, Ledger, Reader, ReaderId};
 
-/// The values of [`COMPARED_KEY`] for a node that has founded its mesh, and for one that has joined it.
-const FOUNDED: u8 = 0;
-const JOINED: u8 = 1;
-
 /// A node's progress in learning the subscriptions of its mesh.
 pub(crate) struct Unrouted {
     /// For each side, whether its messages pass through the queues. Changed while the ledger is locked.
@@ -103,12 +99,9 @@ impl Unrouted {
     }
 
     /// Returns the uncertainty that this node states in a comparison.
-    pub(crate) fn uncertainty(&self, ledger: &Ledger) -> Option<u32> {
-        match ledger.metadata_at(COMPARED_KEY) {
-            [JOINED] => Some(0),
-            [] if self.is_active() => Some(self.progress.borrow().uncertainty),
-            _ => None,
-        }
+    pub(crate) fn uncertainty(&self) -> u32 {
+        let progress = self.progress.borrow();
+        if self.is_active() && !progress.is_informed { progress.uncertainty } else { 0 }
     }
 
     pub(crate) fn is_active_for(&self, side: Side) -> bool {
@@ -126,7 +119,7 @@ impl Unrouted {
     }
 
     /// Records that this node has all announcements of a peer.
-    pub(crate) fn on_compared(&self, peer: NodeId, uncertainty: Option<u32>) {
+    pub(crate) fn on_compared(&self, peer: NodeId, uncertainty: u32) {
         if self.is_active() || self.progress.borrow().sources.0.is_empty() {
             self.progress.send_modify(|progress| progress.sources.insert(peer, uncertainty));
         }
@@ -161,13 +154,13 @@ impl Unrouted {
         if !self.is_active() || ledger.has_metadata(COMPARED_KEY) {
             return false;
         }
-        let before = self.uncertainty(ledger);
+        let before = self.uncertainty();
         let uncertainty = sources.uncertainty(me, &view);
         // Without a disk, publishers have to wait while the node is learning, which must not need the uplink.
         let founds = (view.may_found || self.is_volatile) && !sources.0.is_empty();
         let is_informed = uncertainty == 0 || founds;
         if is_informed {
-            ledger.set_metadata(COMPARED_KEY, vec![if uncertainty == 0 { JOINED } else { FOUNDED }]);
+            ledger.set_metadata(COMPARED_KEY, vec![1]);
         }
         self.progress.send_modify(|progress| {
             progress.is_informed = is_informed;
@@ -176,7 +169,7 @@ impl Unrouted {
             progress.outside = view.outside;
         });
         self.finish_if_empty(ledger);
-        self.uncertainty(ledger) != before && self.progress.borrow().sources.has_new_node()
+        self.uncertainty() != before && self.progress.borrow().sources.has_new_node()
     }
 
     pub(crate) fn on_joined(&self, ledger: &Ledger) {

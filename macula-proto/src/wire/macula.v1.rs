@@ -3030,10 +3030,9 @@ pub struct DurableDigest {
     /// in the opening frame: the sender may lack messages that it has acknowledged
     #[prost(bool, tag = "3")]
     pub is_restored: bool,
-    /// In the opening frame and its reply. Zero: the sender has the subscriptions of a mesh that it has joined. 1 to 8: it is
-    /// new, and may lack some. Absent: it has founded its mesh, or runs an older release.
-    #[prost(uint32, optional, tag = "4")]
-    pub uncertainty: ::core::option::Option<u32>,
+    /// in the opening frame and its reply: 1 to 8 if the sender is new, and may lack some lists
+    #[prost(uint32, tag = "4")]
+    pub uncertainty: u32,
 }
 /// DURABLE_OPEN. Opens the stream of one subscription's messages.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

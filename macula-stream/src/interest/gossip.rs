@@ -209,19 +209,19 @@ impl<T: Transport> Gossip<T> {
         let header = wire::DurableDigest {
             unix_ms: self.shared.message_clock.reference(),
             is_restored: self.shared.collection_secs.load(Relaxed) > 0,
-            uncertainty: self.uncertainty(),
+            uncertainty: self.shared.unrouted.uncertainty(),
             ..Default::default()
         };
         let opening = opening(&self.shared.table.lock(), header)?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else {
-            self.on_compared(id, header.uncertainty, None);
+            self.on_compared(id, header.uncertainty, 0);
             return Ok(());
         };
         let buckets = covered_buckets(&theirs);
         let (newer, ours) = {
             let table = self.shared.table.lock();
-            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets, None)?)
+            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets, 0)?)
         };
         send(&mut tx, &newer).await?;
         tx.send(ours).await?;
@@ -232,14 +232,10 @@ impl<T: Transport> Gossip<T> {
         Ok(())
     }
 
-    fn uncertainty(&self) -> Option<u32> {
-        self.shared.unrouted.uncertainty(&self.shared.store.ledger())
-    }
-
     /// Records a comparison in which this node and `peer` have stated these uncertainties.
-    fn on_compared(&self, peer: NodeId, ours: Option<u32>, theirs: Option<u32>) {
+    fn on_compared(&self, peer: NodeId, ours: u32, theirs: u32) {
         self.shared.unrouted.on_compared(peer, theirs);
-        if theirs > Some(0) && ours != self.uncertainty() {
+        if theirs > 0 && ours != self.shared.unrouted.uncertainty() {
             self.request_comparison(peer);
         }
     }
@@ -267,8 +263,8 @@ impl<T: Transport> Gossip<T> {
             if theirs.is_restored {
                 self.shared.store.ledger().restored_peers.insert(from);
             }
-            let uncertainty = self.uncertainty();
-            let is_awaited = theirs.uncertainty > Some(0) && uncertainty.is_some();
+            let uncertainty = self.shared.unrouted.uncertainty();
+            let is_awaited = theirs.uncertainty > 0 && uncertainty > 0;
             if is_awaited || theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
                 let ours = digest(&self.shared.table.lock(), buckets, uncertainty)?;
@@ -470,7 +466,7 @@ fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
     Buckets(differing.map(|at| 1 << at).sum())
 }
 
-fn digest(table: &Table, buckets: Buckets, uncertainty: Option<u32>) -> Result<Frame, SessionError> {
+fn digest(table: &Table, buckets: Buckets, uncertainty: u32) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
     for (key, version) in table.versions(buckets) {
         payload.put_u64(key);

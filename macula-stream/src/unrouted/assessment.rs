@@ -4,12 +4,12 @@
 //!
 //! | Sender | Uncertainty |
 //! |---|---|
-//! | It has the table of an established node outside its scope | 0 |
+//! | It is *established*: it has founded its mesh, or has the table of an established seed or server outside its scope | 0 |
 //! | One of its seeds has yet to answer | [`UNCERTAINTY_MAX`] |
 //! | All its seeds have answered | One less than the highest among them |
-//! | It has founded its mesh, or runs an older release | None. It counts as established only where it is a seed |
 //!
-//! New nodes that list only each other therefore count down to zero, while those behind a cut uplink do not.
+//! New nodes that list only each other therefore count down to zero, while those behind a cut uplink do not. Any other
+//! neighbour says nothing about the mesh, since it may have been cut off for months.
 
 use macula_proto::NodeId;
 
@@ -18,7 +18,7 @@ pub(crate) const UNCERTAINTY_MAX: u32 = 8;
 
 /// The peers whose tables of subscriptions a new node has, each with its uncertainty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableSources(pub(super) Vec<(NodeId, Option<u32>)>);
+pub struct TableSources(pub(super) Vec<(NodeId, u32)>);
 
 /// A new node's knowledge of the other nodes.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +32,8 @@ pub struct JoinView {
     pub inside: Vec<NodeId>,
     /// All other members.
     pub outside: Vec<NodeId>,
+    /// The members that are reachable from the internet.
+    pub servers: Vec<NodeId>,
     /// Whether the node founds a mesh with its first peer, instead of waiting for an established one.
     pub may_found: bool,
 }
@@ -41,22 +43,22 @@ impl TableSources {
         self.0.iter().map(|(node, _)| *node)
     }
 
-    pub(super) fn insert(&mut self, node: NodeId, uncertainty: Option<u32>) {
+    pub(super) fn insert(&mut self, node: NodeId, uncertainty: u32) {
         match self.0.iter_mut().find(|(known, _)| *known == node) {
             // Concurrent comparisons can end out of order, and an established node stays so.
-            Some((_, known)) => *known = if *known == Some(0) { *known } else { uncertainty },
+            Some((_, known)) => *known = if *known == 0 { *known } else { uncertainty },
             None => self.0.push((node, uncertainty)),
         }
     }
 
     /// Returns whether a peer is new too, and may be waiting for this node.
     pub(super) fn has_new_node(&self) -> bool {
-        self.0.iter().any(|(_, uncertainty)| *uncertainty > Some(0))
+        self.0.iter().any(|(_, uncertainty)| *uncertainty > 0)
     }
 
     /// Returns whether an established member of the scope has revealed all the others.
     pub(super) fn cover_scope(&self, view: &JoinView) -> bool {
-        self.0.iter().any(|(node, uncertainty)| *uncertainty <= Some(0) && view.inside.contains(node))
+        self.0.iter().any(|(node, uncertainty)| *uncertainty == 0 && view.inside.contains(node))
     }
 
     /// Returns the uncertainty of the node `me`.
@@ -66,12 +68,12 @@ impl TableSources {
         for (node, uncertainty) in &self.0 {
             let is_seed = !has_seeds || view.seeds.contains(node);
             let is_outside = view.outside.contains(node);
-            if is_outside && uncertainty.map_or(is_seed, |it| it == 0) {
+            if is_outside && *uncertainty == 0 && (is_seed || view.servers.contains(node)) {
                 return 0;
             }
             if is_seed {
                 let is_member = is_outside || view.inside.contains(node);
-                highest = highest.max(if is_member { uncertainty.unwrap_or(0) } else { UNCERTAINTY_MAX });
+                highest = highest.max(if is_member { *uncertainty } else { UNCERTAINTY_MAX });
             }
         }
         let lacks_table = match has_seeds {
@@ -92,36 +94,38 @@ mod tests {
     const ME: NodeId = NodeId::from_bytes([0; 32]);
     const SIBLING: NodeId = NodeId::from_bytes([1; 32]);
     const NEIGHBOUR: NodeId = NodeId::from_bytes([2; 32]);
+    const SERVER: NodeId = NodeId::from_bytes([3; 32]);
 
-    fn assess(source: (NodeId, Option<u32>), seeds: &[NodeId], has_silent_seed: bool) -> u32 {
+    fn assess(source: (NodeId, u32), seeds: &[NodeId], has_silent_seed: bool) -> u32 {
         let view = JoinView {
             seeds: seeds.to_vec(),
             has_silent_seed,
             inside: vec![SIBLING],
-            outside: vec![NEIGHBOUR],
+            outside: vec![NEIGHBOUR, SERVER],
+            servers: vec![SERVER],
             may_found: false,
         };
         TableSources(vec![source]).uncertainty(ME, &view)
     }
 
     #[test]
-    fn only_an_established_node_outside_the_scope_replaces_a_silent_seed() {
-        assert_eq!(assess((NEIGHBOUR, Some(0)), &[], true), 0);
-        assert_eq!(assess((NEIGHBOUR, Some(1)), &[NEIGHBOUR], true), UNCERTAINTY_MAX);
-        assert_eq!(assess((SIBLING, Some(0)), &[SIBLING], true), UNCERTAINTY_MAX);
+    fn only_an_established_seed_or_server_outside_the_scope_replaces_a_silent_seed() {
+        assert_eq!(assess((NEIGHBOUR, 0), &[NEIGHBOUR], true), 0);
+        assert_eq!(assess((SERVER, 0), &[], true), 0);
+        assert_eq!(assess((NEIGHBOUR, 0), &[], true), UNCERTAINTY_MAX);
+        assert_eq!(assess((NEIGHBOUR, 1), &[NEIGHBOUR], true), UNCERTAINTY_MAX);
+        assert_eq!(assess((SIBLING, 0), &[SIBLING], true), UNCERTAINTY_MAX);
     }
 
     #[test]
-    fn a_founder_or_an_older_release_counts_only_as_a_seed() {
-        assert_eq!(assess((NEIGHBOUR, None), &[], true), UNCERTAINTY_MAX);
-        assert_eq!(assess((NEIGHBOUR, None), &[NEIGHBOUR], true), 0);
-        assert_eq!(assess((SIBLING, None), &[SIBLING], false), 0);
-        assert_eq!(assess((SIBLING, None), &[], false), 0, "without seeds, every peer is one");
+    fn a_scope_without_a_server_is_a_mesh_of_its_own() {
+        assert_eq!(assess((SIBLING, 0), &[SIBLING], false), 0);
+        assert_eq!(assess((SIBLING, 0), &[], false), 0, "without seeds, every peer is one");
     }
 
     #[test]
     fn the_uncertainty_falls_by_one_once_all_seeds_have_sent_their_tables() {
-        assert_eq!(assess((SIBLING, Some(3)), &[ME, SIBLING], false), 2);
-        assert_eq!(assess((SIBLING, Some(3)), &[SIBLING, NEIGHBOUR], false), UNCERTAINTY_MAX);
+        assert_eq!(assess((SIBLING, 3), &[ME, SIBLING], false), 2);
+        assert_eq!(assess((SIBLING, 3), &[SIBLING, NEIGHBOUR], false), UNCERTAINTY_MAX);
     }
 }

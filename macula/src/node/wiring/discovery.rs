@@ -108,19 +108,20 @@ impl Discovery {
         let mut view = JoinView::default();
         view.seeds = self.joiner.seed_nodes();
         view.has_silent_seed = self.joiner.has_silent_seed();
-        let mut is_server = view.seeds.contains(&me) || (view.seeds.is_empty() && !view.has_silent_seed);
         for member in core.membership.members().iter() {
-            if member.id() == me {
-                is_server |= member
-                    .network()
-                    .is_some_and(|it| it.reachability == Reachability::Public && it.site.is_none());
-            } else if core.scope.as_ref().is_some_and(|scope| scope.is_claimed_by(member)) {
+            if member.network().is_some_and(|it| it.reachability == Reachability::Public && it.site.is_none())
+            {
+                view.servers.push(member.id());
+            }
+            if core.scope.as_ref().is_some_and(|scope| scope.is_claimed_by(member)) {
                 view.inside.push(member.id());
             } else {
                 view.outside.push(member.id());
             }
         }
         // A server whose seed was never installed would otherwise keep all its sites waiting.
+        let has_seeds = view.has_silent_seed || !view.seeds.is_empty();
+        let is_server = view.servers.contains(&me) || view.seeds.contains(&me) || !has_seeds;
         view.may_found = is_server && core.scope.is_none();
         view
     }
