@@ -37,6 +37,9 @@ use crate::shard::Shard;
 /// How long a writer waits for all replicas to acknowledge a value.
 pub(super) const SEAL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long an exported value waits for its write to complete, in order to travel with its message.
+const EXPORT_DELAY_MAX: Duration = Duration::from_millis(80);
+
 /// Number of objects in a shard above which a scan lets other tasks run.
 const SCANNED_WITHOUT_YIELDING_MAX: usize = 256;
 
@@ -379,7 +382,11 @@ impl<T: Transport> SharedState<T> {
                 None => (0, 0),
             }
         };
-        let (saved, (mut copies, mut others)) = tokio::join!(saved, copied);
+        let (saved, (mut copies, mut others)) = tokio::select! {
+            biased;
+            stored = async { tokio::join!(saved, copied) } => stored,
+            never = self.flush_late_exports(), if may_cross => match never {},
+        };
         if saved.is_err() && has_disk && (copies > 0 || is_local_first) {
             let synced =
                 realm_state.replica.lock().want_copies(self.inner.now(), &id, &change, Durability::Synced);
@@ -392,6 +399,16 @@ impl<T: Transport> SharedState<T> {
             (0, _) => Err(StateError::Copies { copies: 0, wanted: others, waited: SEAL_TIMEOUT }),
             (replicas, _) => Ok(replicas),
         }
+    }
+
+    /// Sends the [unsent exports](Self::unsent_export) if a write takes long, since its message has to wait for it.
+    async fn flush_late_exports(&self) -> std::convert::Infallible {
+        tokio::time::sleep(EXPORT_DELAY_MAX).await;
+        if let Some(sides) = self.sides() {
+            sides.mesh.replica.lock().peers.flush();
+            self.inner.to_send.notify_one();
+        }
+        std::future::pending().await
     }
 
     /// Returns a register's value, even if it has expired, and whether its replicas have confirmed it.
