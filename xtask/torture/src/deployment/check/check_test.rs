@@ -214,3 +214,14 @@ fn a_status_is_repeated_only_after_an_older_will() {
     history.clients[CONSUMER].deliveries[0].at = at(102);
     assert!(!violations(&mut history, &crash).contains(&Duplicate));
 }
+
+#[test]
+fn a_server_doubts_a_clock_that_went_back_only_until_a_peer_agrees() {
+    for (has_clock, expected) in [(false, vec![]), (true, vec![Time])] {
+        let mut history = history(Role::Archive, SERVER, Topic::Reading);
+        history.places.iter_mut().for_each(|place| place.has_clock = has_clock);
+        history.clients[CONSUMER].deliveries[0].time.as_mut().unwrap().is_uncertain = true;
+        let faults = [(SERVER, Condition::WrongClock, 1..6), (SERVER, Condition::Crashed, 5..7)];
+        assert_eq!(violations(&mut history, &faults), expected);
+    }
+}

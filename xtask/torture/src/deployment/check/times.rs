@@ -1,11 +1,12 @@
 //! Checks the times of publication and the expiry of one consumer's messages.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
-use crate::deployment::history::{ClientRecord, Condition, Delivery, Disturbance, LIFETIME, SERVER};
+use crate::deployment::history::{ClientRecord, Condition, Delivery, Disturbance, History, LIFETIME, SERVER};
 
 /// The difference up to which two clocks agree, and the time that a gateway takes to accept a message.
 const TOLERANCE: Duration = Duration::from_secs(3);
@@ -56,7 +57,9 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     };
     let may_be_uncertain = (origin == SERVER && history.disturbances.iter().any(disputes))
         || was_server_wrong
-        || history.misdated_restore(SERVER).is_some_and(|at| at <= delivery.at)
+        || distrust_periods(history).any(|period| {
+            period.start <= delivery.at && message.sent[0] <= history.transferred(SERVER, origin, period.end)
+        })
         || was_wrong(origin)
         || history.partner(origin).is_some_and(was_wrong)
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
@@ -68,6 +71,30 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
     }
+}
+
+/// Returns the periods from each restart of the server across which its clock may have gone back, until a peer with a
+/// hardware clock has agreed with it (HISTORY.md, Wrong clocks).
+fn distrust_periods(history: &History) -> impl Iterator<Item = Range<Duration>> {
+    let is_wrong = |it: &&Disturbance| it.condition == Condition::WrongClock;
+    let was_misdated = move |restart: &&Disturbance| {
+        let last_written = match restart.condition {
+            Condition::Restored(backup) => backup,
+            _ => restart.period.start,
+        };
+        restart.condition.is_down()
+            && history.during(SERVER, last_written..last_written).any(|it| is_wrong(&it))
+    };
+    history.during(SERVER, Duration::ZERO..Duration::MAX).filter(was_misdated).map(move |restart| {
+        let agreed_at = |peer| {
+            let wrong = history.during(peer, restart.period.end..Duration::MAX).filter(is_wrong);
+            let right_since = wrong.map(|it| it.period.end).max().unwrap_or(restart.period.end);
+            history.transferred(peer, SERVER, right_since.saturating_add(NOTICE_TIME))
+        };
+        let peers =
+            (0..history.places.len()).filter(|peer| *peer != SERVER && history.places[*peer].has_clock);
+        restart.period.start..peers.map(agreed_at).min().unwrap_or(Duration::MAX)
+    })
 }
 
 fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Delivery, accepted: Duration) {
