@@ -47,7 +47,14 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
                 && message.sent[0] <= corrected.saturating_add(TRANSFER_TIME)
         })
     };
-    let was_server_wrong = was_wrong(SERVER) || history.partner(SERVER).is_some_and(was_wrong);
+    let is_server_in_doubt = distrust_periods(history).any(|period| {
+        period.start <= delivery.at && message.sent[0] <= history.transferred(SERVER, origin, period.end)
+    });
+    // The server then dates its own messages by any peer that trusts its clock.
+    let misleads = |peer: usize| history.places[peer].has_clock && was_wrong(peer);
+    let was_server_wrong = was_wrong(SERVER)
+        || history.partner(SERVER).is_some_and(was_wrong)
+        || (is_server_in_doubt && origin == SERVER && (0..history.places.len()).any(misleads));
     // Any site can dispute the clock that dates the server's own messages, until it reports its correction.
     let disputes = |it: &Disturbance| {
         let corrected = history.transferred(it.host, SERVER, it.period.end.saturating_add(NOTICE_TIME));
@@ -57,9 +64,7 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     };
     let may_be_uncertain = (origin == SERVER && history.disturbances.iter().any(disputes))
         || was_server_wrong
-        || distrust_periods(history).any(|period| {
-            period.start <= delivery.at && message.sent[0] <= history.transferred(SERVER, origin, period.end)
-        })
+        || is_server_in_doubt
         || was_wrong(origin)
         || history.partner(origin).is_some_and(was_wrong)
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
