@@ -1,8 +1,12 @@
 //! The format in which sessions are transferred between gateways.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use macula::pubsub::Headers;
+use macula::pubsub::proxy::expiry::{self, EXPIRES};
+use macula_gateway_clients::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::lazy_box::Empty as _;
@@ -12,6 +16,9 @@ use crate::session::queue::Queue;
 use crate::store::{
     SavedDelivery, SavedSession, SpillOffset, read_message, read_queued, write_message, write_queued,
 };
+
+/// Difference from which another gateway's time is put down to its clock, and not to the time in transit.
+const SKEW_MIN: Duration = Duration::from_secs(10);
 
 /// One gateway's view of a session.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -60,6 +67,9 @@ pub(crate) struct Snapshot {
     /// The ends of the owner's backlogs, which the client's next messages must follow. Only set in a handover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) outbox_marks: Vec<u8>,
+    /// The sender's clock in Unix seconds, if any message in `queue` expires by it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sent_at: Option<u64>,
 }
 
 /// A description of a gateway's whole backlog for a session.
@@ -115,7 +125,10 @@ impl Snapshot {
 
     /// Encodes the other fields as JSON, followed by the number, entry and message of each delivery. Every part is
     /// length-prefixed.
-    pub(super) fn into_bytes(self) -> Bytes {
+    pub(super) fn into_bytes(mut self) -> Bytes {
+        let expires =
+            self.queue.iter().any(|saved| saved.delivery.message.payload.headers.get(EXPIRES).is_some());
+        self.sent_at = expires.then(|| clock::unix().as_secs());
         let mut bytes = BytesMut::new();
         let mut put = |part: &[u8]| {
             bytes.put_u32_le(part.len() as u32);
@@ -157,7 +170,11 @@ impl Snapshot {
                 break;
             }
             let (entry, message) = rest?;
-            let message = std::sync::Arc::new(legacy::identified(read_message(message)?));
+            let mut message = legacy::identified(read_message(message)?);
+            if let Some(sent_at) = snapshot.sent_at {
+                convert_expiry(&mut message.payload.headers, Duration::from_secs(sent_at), clock::unix());
+            }
+            let message = std::sync::Arc::new(message);
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;
             snapshot.queue.push(saved);
         }
@@ -188,5 +205,27 @@ impl Snapshot {
     /// Returns the lost messages, unless the snapshot is from an older release, which does not track them.
     pub(crate) fn lost(&self) -> Option<&LostMessages> {
         self.record.revisions.as_ref().map(|_| self.record.lost.as_deref().unwrap_or(LostMessages::EMPTY))
+    }
+}
+
+/// Converts a message's expiry from a clock that showed `theirs` to one that shows `ours`.
+fn convert_expiry(headers: &mut Headers, theirs: Duration, ours: Duration) {
+    if let Some(expires) = expiry::read(headers, EXPIRES).filter(|_| theirs.abs_diff(ours) >= SKEW_MIN) {
+        expiry::write(headers, EXPIRES, expires.saturating_add(ours).saturating_sub(theirs));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_keeps_its_lifetime_on_a_gateway_with_another_clock() {
+        for (ours, expected) in [(5_003, 5_060), (9_000, 9_060), (100, 160)] {
+            let mut headers = Headers::default();
+            expiry::write(&mut headers, EXPIRES, Duration::from_secs(5_060));
+            convert_expiry(&mut headers, Duration::from_secs(5_000), Duration::from_secs(ours));
+            assert_eq!(expiry::read(&headers, EXPIRES), Some(Duration::from_secs(expected)));
+        }
     }
 }
