@@ -117,6 +117,17 @@ impl RedbStore {
     /// Opening is retried whenever a group starts. Until it succeeds, [`failure`](LogStore::failure) returns
     /// the error.
     pub fn open_when_possible(path: &Path, options: StoreOptions, metrics: StoreMetrics) -> Self {
+        Self::open_lazily(path, options, metrics, false)
+    }
+
+    /// Like [`open_when_possible`](Self::open_when_possible), but an existing store stays closed until it has been
+    /// [marked as restored](crate::mark_restored).
+    pub fn open_restored(path: &Path, options: StoreOptions, metrics: StoreMetrics) -> Self {
+        Self::open_lazily(path, options, metrics, path.exists())
+    }
+
+    fn open_lazily(path: &Path, options: StoreOptions, metrics: StoreMetrics, needs_mark: bool) -> Self {
+        let needs_mark = Arc::new(Mutex::new(needs_mark));
         let journal_bytes_max = options.journal_bytes_max.min(reserve::journal_bytes_max(path));
         let options = StoreOptions { journal_bytes_max, ..options };
         let location = StoreLocation::found(path, Reserve::beside(path, journal_bytes_max));
@@ -126,6 +137,11 @@ impl RedbStore {
         let there = location.clone();
         let start_found = start.clone();
         let found = move || {
+            if *needs_mark.lock() {
+                crate::mark_restored(&there.path)
+                    .map_err(|error| StoreError::Failed(error.to_string().into()))?;
+                *needs_mark.lock() = false;
+            }
             let exists = file::exists(&there)?;
             let open =
                 || guard_access(Some(&there.path), || start_found(&there, file::open(&there, options)?));

@@ -64,12 +64,8 @@ impl Groups {
     ) -> Result<Self, StartError> {
         let metrics = StoreMetrics::default();
         // An isolated start may have confirmed the groups.
-        let waiting = data.filter(|_| restoration.as_ref().is_some_and(|it| !it.has_resumed()));
-        if let Some(file) = waiting.map(DataDir::groups_file).filter(|file| file.exists()) {
-            macula_platform::consensus::mark_restored(&file)
-                .map_err(|error| macula_platform::consensus::StoreError::Failed(error.to_string().into()))?;
-        }
-        let store = Arc::new(store(data, start_options, metrics.clone())?);
+        let is_restored = restoration.as_ref().is_some_and(|it| !it.has_resumed());
+        let store = Arc::new(store(data, is_restored, start_options, metrics.clone())?);
         let sites =
             Arc::new(SiteClassifier::new(core.membership.clone(), core.peer_view.trust_store.clone()));
         let environment = CoordinationEnvironment {
@@ -368,6 +364,7 @@ fn boot_clock(core: &Core, _start_options: &StartOptions) -> Arc<dyn Clock> {
 /// Opens the store of the groups, in the data directory or else in memory.
 fn store(
     data: Option<&DataDir>,
+    is_restored: bool,
     _start_options: &mut StartOptions,
     metrics: StoreMetrics,
 ) -> Result<RedbStore, StartError> {
@@ -378,6 +375,7 @@ fn store(
     }
     Ok(match data {
         // A store that cannot be opened only prevents the node from voting.
+        Some(data) if is_restored => RedbStore::open_restored(&data.groups_file(), options, metrics),
         Some(data) => RedbStore::open_when_possible(&data.groups_file(), options, metrics),
         None => RedbStore::in_memory(options, metrics),
     })
