@@ -85,7 +85,15 @@ impl History {
     /// Returns whether a node that may have held a message before `until` had its clock set, or restarted with a wrong one.
     pub(super) fn is_age_unknown(&self, client: &ClientRecord, message: &Message, until: Duration) -> bool {
         let waiting = message.sent[0]..until;
-        let hosts = [self.origin(message), client.host];
+        let mut hosts = vec![self.origin(message), client.host];
+        // A gateway that was down may get the message from the queue of its replica.
+        let replica =
+            self.partner(client.host).filter(|_| self.had(client.host, waiting.clone(), Condition::is_down));
+        let was_set = |it: &Disturbance| {
+            it.condition == Condition::WrongClock
+                && (waiting.contains(&it.period.start) || waiting.contains(&it.period.end))
+        };
+        hosts.extend(replica.filter(|replica| self.during(*replica, waiting.clone()).any(was_set)));
         let mut disturbances = hosts.iter().flat_map(|host| self.during(*host, waiting.clone()));
         let has_restarted = hosts.iter().any(|host| self.had(*host, waiting.clone(), Condition::is_down));
         disturbances.any(|Disturbance { condition, period, .. }| {
