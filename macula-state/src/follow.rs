@@ -19,6 +19,7 @@ use std::time::Duration;
 use macula_proto::{NodeId, Timestamp};
 
 use super::backoff;
+use super::content::Kind;
 use super::message::Message;
 use super::object::ObjectId;
 use crate::now::Now;
@@ -84,7 +85,7 @@ struct Following {
     failures: usize,
     /// Number of replicas tried so far.
     tried: usize,
-    /// Number of responses since the last local update.
+    /// Number of responses, which a local update sets back.
     answers: u32,
     used: Timestamp,
     /// Replicas that have persisted the state identified by `digest`.
@@ -217,7 +218,9 @@ impl Follows {
         if let Some(following) = self.get_mut(id) {
             following.saved_at.clear();
             following.save = None;
-            following.answers = 0;
+            // Checking each reading of a device would cost half as much as sending it.
+            let is_routine = id.kind == Kind::Sealed && following.acceptance == Acceptance::Presumed;
+            following.answers = if is_routine { following.answers.min(DOUBLINGS_MAX) } else { 0 };
             following.has_own_changes = true;
         }
     }

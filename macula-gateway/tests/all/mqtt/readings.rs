@@ -6,10 +6,11 @@ use super::outages::{MINUTE, SECOND, clean, persistent};
 use super::probe::{Probe, block, text};
 use super::sites::Fleet;
 
-const READINGS: u64 = 200;
+const TOPICS: u64 = 150;
+const READINGS: u64 = 4 * TOPICS;
 
 /// Each QoS with twice the IP bytes per reading of mosquitto's bridge with TLS.
-const BUDGETS: [(u8, u64); 2] = [(0, 516), (1, 678)];
+const BUDGETS: [(u8, u64); 2] = [(0, 524), (1, 680)];
 
 fn payload(number: u64) -> Vec<u8> {
     format!("{number:0100}").into_bytes()
@@ -19,7 +20,7 @@ fn payload(number: u64) -> Vec<u8> {
 async fn exchange(device: &mut Probe, archive: &mut Probe, qos: u8, count: u64) {
     for number in 0..count {
         let id = if qos == 0 { Vec::new() } else { vec![0, 7] };
-        let topic = text(&format!("home/0/sensor{}", number % 10));
+        let topic = text(&format!("home/0/sensor{}", number % TOPICS));
         let flags = qos << 1 | u8::from(number % 2 == 0);
         device.send(0x30 | flags, &[topic, id, block(5, &[]), payload(number)].concat()).await;
         let packet = archive.next().await;
@@ -44,7 +45,7 @@ async fn a_reading_crosses_the_uplink_in_one_frame() {
     let mut device = clean("device").to(&site.gateway).await;
     // The frames of durable streams count as `other`.
     let frames = [r#"frames_sent_total{kind="other"}"#, r#"frames_received_total{kind="PUBLISHED"}"#];
-    exchange(&mut device, &mut archive, 1, 20).await;
+    exchange(&mut device, &mut archive, 1, READINGS).await;
     for (qos, budget) in BUDGETS {
         exchange(&mut device, &mut archive, qos, 2).await;
         let [batches, acknowledgements] = site.counters(frames);
@@ -55,7 +56,7 @@ async fn a_reading_crosses_the_uplink_in_one_frame() {
         assert_eq!(site.counters(frames), [batches, acknowledgements + u64::from(qos) * READINGS]);
 
         let mut dashboard = clean("dashboard").to(&fleet.server).await;
-        assert_eq!(dashboard.try_subscribe("sites/van/home/0/sensor8").await, 1);
+        assert_eq!(dashboard.try_subscribe("sites/van/home/0/sensor148").await, 1);
         assert!(dashboard.next().await.ends_with(&payload(READINGS - 2)));
     }
 }
