@@ -81,6 +81,8 @@ struct StoredVersion {
 struct Delivered {
     /// `None` for a clearing message.
     value: Option<Fingerprint>,
+    /// Hash of the publisher's id, or `None` for a tombstone from the store.
+    publisher: Option<u64>,
     path: DeliveryPath,
     at: Instant,
 }
@@ -98,8 +100,6 @@ enum DeliveryPath {
 
 #[derive(Clone, Copy)]
 struct Fingerprint {
-    /// Hash of the publisher's id.
-    publisher: u64,
     epoch: u64,
     sequence: u64,
     /// Hash of the payload. Several gateways may publish a will or a QoS 2 message, and each stores its own copy.
@@ -189,12 +189,12 @@ impl KnownValues {
             self.add_publisher(message.publisher);
         }
         let value = message.filter(|message| !is_clearing(message)).map(|message| Fingerprint {
-            publisher: self.hasher.hash_one(message.publisher),
             epoch: message.epoch,
             sequence: message.sequence,
             payload: self.payload_hash(message),
             time: message.time.map_or(UnixMillis(0), |time| time.at),
         });
+        let publisher = message.map(|message| self.hasher.hash_one(message.publisher));
         let at = self.now();
         let Some(state) = self.track(topic) else { return };
         let follows_backlog = state.durable.is_some_and(|last| last.path != DeliveryPath::Direct);
@@ -203,7 +203,7 @@ impl KnownValues {
             Subscribers::Durable if follows_backlog => DeliveryPath::Correction,
             _ => DeliveryPath::Direct,
         };
-        let delivered = Some(Delivered { value, path, at });
+        let delivered = Some(Delivered { value, publisher, path, at });
         if subscribers != Subscribers::Durable {
             state.live = delivered;
         }
@@ -278,10 +278,10 @@ impl KnownValues {
 
         let publisher = self.hasher.hash_one(value.publisher);
         let last_value = last.and_then(|last| last.value);
-        let from_publisher = last_value.filter(|last| last.publisher == publisher);
+        let is_same_publisher = last.is_some_and(|last| last.publisher == Some(publisher));
         let path = last.map_or(DeliveryPath::Direct, |last| last.path);
         let covers_value = |last: Fingerprint| last.epoch == value.epoch && last.sequence >= value.sequence;
-        if path != DeliveryPath::Backlog && from_publisher.is_some_and(covers_value) {
+        if path != DeliveryPath::Backlog && is_same_publisher && last_value.is_some_and(covers_value) {
             return false;
         }
         let was_routed = last_value
@@ -291,7 +291,7 @@ impl KnownValues {
         // and so may a lookup or a refresh from a replica that has not been repaired yet.
         let is_overwritten = match path {
             DeliveryPath::Backlog if was_routed => state.has_replaced,
-            DeliveryPath::Backlog => from_publisher.is_none(),
+            DeliveryPath::Backlog => !is_same_publisher,
             DeliveryPath::Correction => true,
             DeliveryPath::Direct => false,
         };
