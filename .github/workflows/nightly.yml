@@ -46,7 +46,7 @@ jobs:
             run: |
               sudo apt-get update
               sudo apt-get install --yes --no-install-recommends valgrind
-              cargo run -p macula-bench -- costs
+              cargo run --release -p macula-bench -- costs
           - name: nat
             run: cargo xtask nat
           - name: house

@@ -54,7 +54,7 @@ const BUDGETS: [Budget; 11] = [
         title: "the same with `publish_with`",
         round: round(Operation::PublishWith, 256, 512),
         rounds: 40,
-        limits: [0.0; 4],
+        limits: [7_000.0, 1.3, 0.07, 0.03],
     },
     Budget {
         title: "8 KiB message, in bursts of 32",
@@ -84,26 +84,31 @@ const BUDGETS: [Budget; 11] = [
         title: "MQTT delivery at QoS 0, in bursts of 20",
         round: mqtt(0, 1, false),
         rounds: 200,
-        limits: [0.0; 4],
+        limits: [19_500.0, 10.2, 0.25, 0.1],
     },
-    Budget { title: "the same at QoS 1", round: mqtt(1, 1, false), rounds: 200, limits: [0.0; 4] },
+    Budget {
+        title: "the same at QoS 1",
+        round: mqtt(1, 1, false),
+        rounds: 200,
+        limits: [39_500.0, 19.0, 0.4, 0.15],
+    },
     Budget {
         title: "the same at QoS 0, to 100 subscribers",
         round: mqtt(0, 100, false),
         rounds: 10,
-        limits: [0.0; 4],
+        limits: [2_750.0, 0.75, 0.07, 0.02],
     },
     Budget {
         title: "the same at QoS 1, to 100 subscribers",
         round: mqtt(1, 100, false),
         rounds: 10,
-        limits: [0.0; 4],
+        limits: [6_400.0, 1.3, 0.13, 0.05],
     },
     Budget {
         title: "the same at QoS 0, on new topics",
         round: mqtt(0, 1, true),
         rounds: 200,
-        limits: [0.0; 4],
+        limits: [35_500.0, 22.5, 0.4, 0.1],
     },
 ];
 
