@@ -115,7 +115,8 @@ impl ScopeBoundary for Host {
     fn reissue(&self, _: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
         let (old, content) = decode(value);
         let until = old.until.map(|until| UnixMillis(until.0.saturating_add_signed(shift_ms)));
-        Some(encode(Written { at, by: self.id, until, ..old }, content))
+        let value = encode(Written { at, by: self.id, until, ..old }, content);
+        Some(self.sign(&value).unwrap_or(value))
     }
 }
 

@@ -44,7 +44,6 @@ impl Outbox for Attacher {
             let Ok(at) = stream.reserved.binary_search_by_key(&index, |it| it.offset.index) else { continue };
             let list = peers.binary_search(&owner).ok().map(|at| &mut lists[at].entries);
             if let Some(list) = list.filter(|list| list.len() < ENTRIES_MAX) {
-                shared.metrics.forwarded_bytes.inc_by(entry.message.len() as u64);
                 list.push(describe(&shared, stream, entry, time));
                 stream.reserved[at].sent_at = Some(now);
                 stream.reserved[at].due = now + RETRANSMISSION_TIMEOUT;
