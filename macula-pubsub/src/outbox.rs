@@ -27,6 +27,7 @@ pub type ReceiptSender = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
 /// A received message with an attachment for the [`Outbox`]. Its publisher's rights have not been checked.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub struct AttachedMessage<'a> {
     /// The authenticated publisher.
     pub publisher: NodeId,
@@ -42,4 +43,16 @@ pub struct AttachedMessage<'a> {
     pub outbox_position: &'a [u8],
     /// The time of publication that the frame states.
     pub time: Option<PublicationTime>,
+}
+
+impl<'a> AttachedMessage<'a> {
+    /// Describes a message that is not retained, and has neither a position nor a time.
+    pub const fn new(
+        publisher: NodeId,
+        attachment: &'a Bytes,
+        topic: &'a Name,
+        payload: &'a Payload,
+    ) -> Self {
+        Self { publisher, attachment, topic, payload, is_retained: false, outbox_position: &[], time: None }
+    }
 }

@@ -113,7 +113,7 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         if let Some(shared) = self.core.shared.get().filter(|_| !value.is_empty()) {
             match attached::restore(content, value) {
                 Some(value) => {
-                    shared.values.receive(content.publisher, &content.realm, &content.topic, value)
+                    shared.values.receive(content.publisher, &content.realm, &content.topic, value);
                 }
                 None => self.core.metrics.refuse(RefuseReason::Malformed),
             }

@@ -62,8 +62,9 @@ impl Outbox for Attacher {
     }
 
     fn store(&self, message: AttachedMessage<'_>, receipts: ReceiptSender) {
-        let AttachedMessage { publisher, attachment, topic, payload, is_retained, outbox_position, time } =
-            message;
+        let AttachedMessage {
+            publisher, attachment, topic, payload, is_retained, outbox_position, time, ..
+        } = message;
         let Some(shared) = self.0.upgrade() else { return };
         let wire::AttachedEntries { entries, sequence } = decode_or_count(&shared, attachment.clone());
         let incoming = shared.attached.incoming.lock();

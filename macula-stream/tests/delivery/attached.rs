@@ -34,15 +34,9 @@ fn attach(mesh: &Mesh) -> (Recorded, Bytes) {
 }
 
 fn deliver(mesh: &Mesh, attachment: &Bytes, text: &'static str, loses_receipts: bool) {
-    let message = AttachedMessage {
-        publisher: id(SITE),
-        attachment,
-        topic: &"meter".parse().unwrap(),
-        payload: &Payload::new(text),
-        is_retained: false,
-        outbox_position: &[],
-        time: None,
-    };
+    let topic = "meter".parse().unwrap();
+    let payload = Payload::new(text);
+    let message = AttachedMessage::new(id(SITE), attachment, &topic, &payload);
     let site = mesh.node(SITE).outbox();
     let send = move |receipt: &[u8]| {
         if !loses_receipts {
