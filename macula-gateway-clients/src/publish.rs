@@ -188,12 +188,20 @@ impl PublishFailure {
     }
 }
 
-/// Publishes a message with a user's rights. With `on_miss`, this is [local first](Publish::local_first).
+/// The way in which a message has reached the gateway.
+pub enum Ingress {
+    /// A request, whose response confirms a retained value at any QoS.
+    Request,
+    /// An MQTT packet or a will. With a handler, it is published [local first](Publish::local_first).
+    Mqtt(Option<MissHandler>),
+}
+
+/// Publishes a message with a user's rights.
 pub async fn publish(
     node: &Node,
     rights: &Rights,
     message: Outgoing,
-    on_miss: Option<MissHandler>,
+    ingress: Ingress,
 ) -> Result<Reached, PublishFailure> {
     let Outgoing { topic, mut payload, retain, lifetime, qos, session, turn } = message;
     rights.check(Right::Publish, topic.as_str())?;
@@ -201,8 +209,12 @@ pub async fn publish(
         session.publishes(&topic, &payload.bytes);
     }
     let topic = Namespace::of(node).export(topic, &mut payload)?;
+    let (is_confirmed, on_miss) = match ingress {
+        Ingress::Request => (true, None),
+        Ingress::Mqtt(on_miss) => (qos != QoS::AtMostOnce, on_miss),
+    };
     // A will has an id, and must be on the disk before the record that it was published.
-    let defers_sync = retain && qos == QoS::AtMostOnce && payload.headers.get(MESSAGE_ID).is_none();
+    let defers_sync = retain && !is_confirmed && payload.headers.get(MESSAGE_ID).is_none();
     let is_cleared = retain && payload.bytes.is_empty();
     if is_cleared {
         turn.wait_for_topic(&topic).await;

@@ -5,7 +5,7 @@ use macula::authorization::Right;
 use macula::pubsub::{PublishError, RetainError};
 use macula::{Error, Node};
 use macula_gateway_clients::client::Client;
-use macula_gateway_clients::publish::{Outgoing, PublishFailure, Reached, publish};
+use macula_gateway_clients::publish::{Ingress, Outgoing, PublishFailure, Reached, publish};
 use macula_gateway_clients::state_usage::{StateReservation, StateUsage};
 use macula_mqtt::QoS;
 use tokio::task::unconstrained;
@@ -22,7 +22,9 @@ impl Hub {
     pub async fn publish(&self, client: &Client, message: Outgoing) -> Result<Reached, PublishFailure> {
         admit(&self.node, client, &message).await.inspect_err(|_| client.count_refusal())?;
         let _reservation = self.reserve_retained(client, &message).inspect_err(|_| client.count_refusal())?;
-        publish(&self.node, client.rights(), message, None).await.inspect_err(|_| client.count_refusal())
+        publish(&self.node, client.rights(), message, Ingress::Request)
+            .await
+            .inspect_err(|_| client.count_refusal())
     }
 
     /// Like [`publish`](Self::publish), but does not wait for unreachable nodes.

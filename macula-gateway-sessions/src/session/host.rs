@@ -9,7 +9,7 @@ use std::time::Duration;
 use macula::pubsub::Turn;
 use macula::state::VALUE_BYTES_MAX;
 use macula::{Name, Node, NodeId};
-use macula_gateway_clients::publish::{self, Outgoing, PublishFailure, Reached};
+use macula_gateway_clients::publish::{self, Ingress, Outgoing, PublishFailure, Reached};
 use macula_gateway_clients::quota::{Exceeded, Quotas};
 use macula_gateway_clients::state_usage::{OVERHEAD_BYTES, StateReservation, StateUsage};
 use macula_gateway_clients::users::{Access, Rights};
@@ -272,13 +272,13 @@ impl Host {
         if message.qos == QoS::AtMostOnce {
             // At QoS 0, this only matters within a scope.
             let on_miss = self.node().operator().scope().and_then(|_| self.replication().miss_handler());
-            return publish::publish(self.node(), rights, message, on_miss).await;
+            return publish::publish(self.node(), rights, message, Ingress::Mqtt(on_miss)).await;
         }
         let on_miss = self.replication().publishing(&self.router().namespace.key(&message.topic));
         let lost = self.router().lost();
         let past_failures = || self.store().map_or(Some(0), Store::past_failures);
         let failures = past_failures();
-        let reached = publish::publish(self.node(), rights, message, on_miss).await?;
+        let reached = publish::publish(self.node(), rights, message, Ingress::Mqtt(on_miss)).await?;
         // Local sessions have no durable copy to fall back on, so the client has to resend.
         if reached.is_missed_here && (!self.router().flush().await || self.router().lost() > lost) {
             return Err(PublishFailure::Overloaded);

@@ -5,7 +5,7 @@ use std::path::Path;
 use macula::Publish;
 use macula::authorization::Policy;
 use macula::pubsub::{Payload, Turn};
-use macula_gateway_clients::publish::{Outgoing, PublishFailure, Reached, Will, publish};
+use macula_gateway_clients::publish::{Ingress, Outgoing, PublishFailure, Reached, Will, publish};
 use macula_gateway_clients::users::Rights;
 use macula_mqtt::QoS;
 use tokio::time::{Instant, timeout};
@@ -49,7 +49,7 @@ impl Gateway {
     }
 
     async fn publish(&self, topic: &str, payload: &str, qos: QoS) -> Reached {
-        publish(&self.node, &self.rights(), outgoing(topic, payload, qos), None).await.unwrap()
+        publish(&self.node, &self.rights(), outgoing(topic, payload, qos), Ingress::Request).await.unwrap()
     }
 
     async fn stop(self) {
@@ -325,7 +325,7 @@ async fn a_republished_message_is_delivered_once_even_after_a_restart() {
     let publish = async |gateway: &Gateway, id: &str| {
         let mut message = outgoing("home.door", id, QoS::ExactlyOnce);
         message.payload = message.payload.id(id);
-        publish(&gateway.node, &gateway.rights(), message, None).await.unwrap()
+        publish(&gateway.node, &gateway.rights(), message, Ingress::Request).await.unwrap()
     };
     for id in ["taken", "taken", "waits"] {
         assert_eq!(publish(&gateway, id).await, Reached { recipients: 1, ..Reached::default() });
@@ -417,7 +417,7 @@ async fn no_local_filters_out_the_sessions_own_messages() {
     anna.subscribe(Subscription { no_local: true, ..wanted("home.#", QoS::AtMostOnce) }).await.unwrap();
     for (text, session) in [("own", Some(anna.session() as _)), ("of others", None)] {
         let message = Outgoing { session, ..outgoing("home.door", text, QoS::AtMostOnce) };
-        publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
+        publish(&gateway.node, &gateway.rights(), message, Ingress::Request).await.unwrap();
     }
     assert_eq!(texts(&next(&anna, 1).await), ["of others"]);
 }
@@ -438,7 +438,7 @@ async fn forbidden_subscriptions_are_ended_and_refused() {
     assert!(matches!(subscribed, Err(SubscribeError::Forbidden(_))));
     anna.subscribe(wanted("garden.#", QoS::AtMostOnce)).await.unwrap();
     let message = outgoing("garden.gate", "open", QoS::AtMostOnce);
-    let published = publish(&gateway.node, &gateway.rights(), message, None).await;
+    let published = publish(&gateway.node, &gateway.rights(), message, Ingress::Request).await;
     assert!(matches!(published, Err(PublishFailure::Forbidden(_))));
 }
 
@@ -515,7 +515,7 @@ async fn a_retained_value_does_not_replace_any_message_for_a_persistent_session(
         let mut message = Outgoing { retain: true, ..outgoing("meter", payload, QoS::AtMostOnce) };
         message.payload =
             message.payload.id(payload).header(macula_gateway_clients::message::QOS_HEADER, "2");
-        publish(&gateway.node, &gateway.rights(), message, None).await.unwrap();
+        publish(&gateway.node, &gateway.rights(), message, Ingress::Request).await.unwrap();
     }
     let (anna, _) = gateway.attach("a", persistent()).await;
     anna.subscribe(wanted("meter", QoS::AtLeastOnce)).await.unwrap();

@@ -6,7 +6,7 @@ use macula_testkit::{in_time, wait_for, wait_until};
 use serde_json::json;
 
 use super::client::{begin, read_until};
-use crate::support::Gateway;
+use crate::support::{Gateway, local_node};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payload_reaches_another_node_unchanged() {
@@ -293,4 +293,18 @@ async fn a_client_cannot_set_the_plugin_path() {
     gateway.ask("POST /v1/topics/t", &["macula-plugin-path: alarm", "macula-unit: C"], b"21").await;
     let message = in_time("the message", messages.recv()).await.unwrap();
     assert_eq!(message.headers.iter().map(|(name, _)| name).collect::<Vec<_>>(), ["unit"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_value_is_on_disk_before_the_response() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = ["state.redb.journal", "state.redb"].map(|name| directory.path().join(name));
+    let builder = local_node().data_dir(directory.path()).set("gateway.http", "0");
+    let gateway = Gateway::start_in(directory, builder).await;
+    for number in 0..20 {
+        let value = format!("reading {number:02}");
+        assert_eq!(gateway.ask("POST /v1/topics/meter?retain=true", &[], value.as_bytes()).await.status, 200);
+        let mut contents = files.iter().flat_map(std::fs::read);
+        assert!(contents.any(|content| String::from_utf8_lossy(&content).contains(&value)), "{value}");
+    }
 }
