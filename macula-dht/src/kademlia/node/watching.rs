@@ -22,6 +22,9 @@ use crate::kademlia::watch_holders::SharedContacts;
 /// Interval at which a client renews a watch whose holders all remind it.
 const RARE_RENEWAL: Duration = Duration::from_mins(8);
 
+/// Approximate number of rare renewals that are sent together, so that they share packets.
+const RENEWAL_BATCH: u64 = 16;
+
 /// Delay before registering watches with a new node, since nodes often join in groups.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
 
@@ -324,6 +327,7 @@ impl Watches {
             .rare_renewal(cx, outcome.closest.iter().map(|holder| &holder.id))
             .filter(|_| is_registered && is_long);
         let pause = cx.jitter((cache_ttl * interval_scale).max(rare.unwrap_or_default()));
+        let pause = rare.map_or(pause, |interval| align_renewal(now.at, pause, interval, self.len()));
         let Some(watched) = self.watched.get_mut(&key) else { return };
         watched.is_looking = false;
         watched.looked_up = Some(now.at);
@@ -439,6 +443,15 @@ impl Watches {
 std::thread_local! {
     /// Number of watches scanned in response to membership changes.
     pub(in super::super) static WATCHES_SCANNED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Shortens the `pause` before a renewal so that it coincides with others, if each of `watches` has one per `interval`.
+fn align_renewal(now: Timestamp, pause: Duration, interval: Duration, watches: usize) -> Duration {
+    let spacing_ms = interval.as_millis() as u64 / (watches as u64).max(RENEWAL_BATCH * RENEWAL_BATCH);
+    // A power of two keeps the times aligned while the number of watches changes.
+    let slot_ms: u64 = 1 << (spacing_ms * RENEWAL_BATCH).max(1).ilog2();
+    let due_ms = (now + pause).since(Timestamp::ZERO).as_millis() as u64;
+    pause.saturating_sub(Duration::from_millis(due_ms % slot_ms))
 }
 
 /// Returns the delay before the next lookup after consecutive `failures`.
