@@ -207,16 +207,16 @@ impl<T: Transport> Forwarder<T> {
         let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);
         tokio::pin!(acknowledging);
         tokio::select! {
-                   ended = &mut acknowledging => ended,
-                   sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
-                       // Even if the peer has stopped reading, process its remaining acknowledgements.
-                       Ok(()) | Err(SessionError::Stream(_)) => {
-        drop(registration);
-        acknowledging.await
+            ended = &mut acknowledging => ended,
+            sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
+                // Even if the peer has stopped reading, process its remaining acknowledgements.
+                Ok(()) | Err(SessionError::Stream(_)) => {
+                    drop(registration);
+                    acknowledging.await
+                }
+                Err(error) => Err(error),
+            },
         }
-                       Err(error) => Err(error),
-                   },
-               }
     }
 
     async fn send_batches(

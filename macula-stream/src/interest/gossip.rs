@@ -264,8 +264,8 @@ impl<T: Transport> Gossip<T> {
                 self.shared.store.ledger().restored_peers.insert(from);
             }
             let uncertainty = self.shared.unrouted.uncertainty();
-            let is_awaited = theirs.uncertainty > 0 && uncertainty > 0;
-            if is_awaited || theirs.sum != self.shared.table.lock().sum() {
+            // The end of the stream would state an uncertainty of zero.
+            if uncertainty > 0 || theirs.sum != self.shared.table.lock().sum() {
                 let buckets = differing_buckets(&self.shared.table.lock(), &first);
                 let ours = digest(&self.shared.table.lock(), buckets, uncertainty)?;
                 tx.send(ours).await?;
