@@ -158,7 +158,7 @@ impl Acks {
         self.schedule(publisher, entry, is_complete);
     }
 
-    /// Has a publisher's acknowledgements sent, at once if one `is_complete`.
+    /// Schedules a publisher's acknowledgements, without a delay if one `is_complete`.
     fn schedule(&self, publisher: NodeId, entry: &mut PublisherAcks, is_complete: bool) {
         if entry.is_sending || (entry.unsent.is_empty() && entry.receipts.is_empty()) {
             return;
@@ -182,7 +182,7 @@ impl Acks {
         Arc::new(move |receipt| storing.add(receipt))
     }
 
-    /// Has incomplete acknowledgements sent after [`ACK_DELAY`]. Never returns.
+    /// Releases incomplete acknowledgements for sending after [`ACK_DELAY`]. Never returns.
     pub(crate) async fn release_delayed(&self) {
         loop {
             self.has_delayed.notified().await;

@@ -62,8 +62,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         options: PublishOptions,
     ) -> Result<Sending<'_>, PublishError> {
         let Some(route) = self.inner.recent.find(realm, topic.as_str()) else {
-            self.inner.core.may_publish(realm, topic, &payload)?;
-            return self.begin_on(&self.inner.route(realm, topic), payload, options);
+            return self.begin_uncached(realm, topic, payload, options);
         };
         if self.context.is_empty()
             && payload.headers.is_empty()
@@ -88,10 +87,22 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         options: PublishOptions,
     ) -> Result<Sending<'_>, E> {
         let Some(route) = self.inner.recent.find(realm, topic) else {
-            return Ok(self.begin(realm, &topic.parse()?, payload, options)?);
+            return Ok(self.begin_uncached(realm, &topic.parse()?, payload, options)?);
         };
         self.inner.core.may_publish_on(&route, &payload)?;
         Ok(self.begin_on(&route, payload, options)?)
+    }
+
+    /// Starts publishing on a topic that is not among the recent routes.
+    pub(super) fn begin_uncached(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        options: PublishOptions,
+    ) -> Result<Sending<'_>, PublishError> {
+        self.inner.core.may_publish(realm, topic, &payload)?;
+        self.begin_on(&self.inner.load_route(realm, topic), payload, options)
     }
 
     /// Returns a handle for publishing one message with these settings.
@@ -271,9 +282,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns the topic's route, trying the recently used ones first.
     pub(crate) fn route(&self, realm: &Realm, topic: &Name) -> Arc<Route> {
-        if let Some(route) = self.recent.find(realm, topic.as_str()) {
-            return route.clone();
+        match self.recent.find(realm, topic.as_str()) {
+            Some(route) => route.clone(),
+            None => self.load_route(realm, topic),
         }
+    }
+
+    /// Adds a topic's route to the recent ones, and returns it.
+    fn load_route(&self, realm: &Realm, topic: &Name) -> Arc<Route> {
         let route = self.core.routes.get(realm, topic, self.core.clock.now(), &self.core.metrics);
         self.recent.put(&route);
         route

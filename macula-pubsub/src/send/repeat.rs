@@ -49,7 +49,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             _ => Payload::new(bytes.clone()).content_type(content_type),
         };
         let Some(route) = self.inner.recent.find(realm, topic) else {
-            return Ok(self.begin(realm, &topic.parse()?, payload(), options)?);
+            return Ok(self.begin_uncached(realm, &topic.parse()?, payload(), options)?);
         };
         if let Some(sending) = self.repeat_on(&route, bytes, content_type, options) {
             return Ok(sending);
