@@ -401,8 +401,9 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
         let sites = inner.sites.clone();
         let directory = inner.core.directory.clone();
         let durable = inner.core.durable.clone();
+        let clock = inner.clock.clone();
         supervisor.spawn(task::RESTORE, move |stop| {
-            restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), stop)
+            restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), clock.clone(), stop)
         })?;
     }
     if let Some(scope) = inner.core.scope.clone() {

@@ -37,6 +37,14 @@ fn a_server_and_its_sites_keep_their_guarantees() {
 }
 
 #[test]
+fn a_restored_server_recovers_from_a_full_disk_and_from_a_slow_clock() {
+    for seeds in ["--seeds=25037..25038", "--seeds=28205..28206"] {
+        let run = torture(&["deployment", seeds, "--no-shrink"]);
+        assert!(run.status.success() && printed(&run).contains("fault `restore`"), "{}", printed(&run));
+    }
+}
+
+#[test]
 fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
     // A panic in a gateway's task does not end the process.

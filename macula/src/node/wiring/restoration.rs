@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Clock as _, NodeId, SystemClock, UnixMillis};
+use macula_proto::{Clock, NodeId, SystemClock, UnixMillis};
 use macula_stream::Durable;
 use macula_transport::AnyTransport;
 use macula_transport::QuicTransport;
@@ -160,16 +160,16 @@ impl Restoration {
         (is_behind && !self.is_isolated).then_some(wait)
     }
 
-    /// Resumes once all members have been alive.
+    /// Resumes once all members have been alive. `boot_clock` must ignore changes of the system clock.
     pub(crate) async fn run(
         self: Arc<Self>,
         sites: Arc<SiteKeeper>,
         directory: AnyDirectory,
         durable: Durable<AnyTransport>,
+        boot_clock: Arc<dyn Clock>,
         stop: CancellationToken,
     ) {
         let restored_at = UnixMillis(self.record().restored_ms);
-        let boot_clock = SystemClock::default();
         let wait = async {
             while !self.has_resumed() {
                 // A node that has enrolled since the restore knows nothing of the time before.
