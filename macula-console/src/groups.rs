@@ -13,6 +13,7 @@ use macula::pubsub::spelling::Spelling;
 use macula::{Error, Node, NodeId, Realm};
 use macula_http::RequiredRight;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -489,7 +490,9 @@ pub(crate) fn entry(entry: &macula::coordination::LogEntry, spelling: Spelling) 
         publisher: message.publisher.to_string(),
         content_type: message.content_type,
         time: message.time.into(),
-        headers: headers.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect(),
+        headers: headers
+            .map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned()))
+            .collect_tree(),
     };
     api::latest::LogEntry { offset, at_ms, message: Some(Box::new(message)), entry: payload }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use macula::Node;
 use macula::membership::{Event, EventError};
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -44,7 +45,7 @@ pub(crate) async fn names(request: Request) -> Document<BTreeMap<String, String>
 }
 
 fn names_of(node: &Node) -> BTreeMap<String, String> {
-    node.operator().names().into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect()
+    node.operator().names().into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect_tree()
 }
 
 fn present(node: &Node) -> Vec<api::Member> {

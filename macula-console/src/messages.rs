@@ -11,6 +11,7 @@ use macula::pubsub::{MissReason, Missed, SubscribeOptions};
 use macula::{Error, Message, Publish, Subscription};
 use macula_http::RequiredRight;
 use macula_http::messaging::{check_lifetime, name, text_headers};
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::mpsc::WeakSender;
@@ -127,8 +128,8 @@ fn delivery_report(acknowledged: &macula::pubsub::Acknowledged) -> api::Acknowle
         complete: acknowledged.is_complete(),
         taken: texts(&acknowledged.taken),
         queued: queued.map(|queued| queued.node.to_string()).collect(),
-        missed: failed.map(missed).collect(),
-        groups: groups.collect(),
+        missed: failed.map(missed).collect_tree(),
+        groups: groups.collect_tree(),
         unserved: texts(&acknowledged.unserved),
         unnamed: acknowledged.unnamed,
         unresolved: acknowledged.unresolved,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use macula::network::MemberNetwork;
 use macula::{Node, NodeId};
+use macula_proto::sort::CollectTree as _;
 
 use crate::api;
 use crate::fields::{micros, texts};
@@ -19,9 +20,9 @@ pub(crate) fn own_network(node: &Node) -> api::Network {
         is_udp_blocked: network.is_udp_blocked,
         usage: node.operator().usage().map(|usage| api::Usage {
             period_s: usage.period.as_secs(),
-            traffic: usage.traffic.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect(),
+            traffic: usage.traffic.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect_tree(),
             internet: usage.internet,
-            disk: usage.disk.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect(),
+            disk: usage.disk.into_iter().map(|(purpose, bytes)| (purpose.into(), bytes)).collect_tree(),
         }),
     }
 }

@@ -5,6 +5,7 @@ use macula::authorization::Right;
 use macula::pubsub::{DeferredValue, SubscribeOptions, spelling};
 use macula::{Message, Realm, Subscription, WeakNode};
 use macula_http::RequiredRight;
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -38,7 +39,7 @@ pub(crate) fn preview(message: &Message, bytes_max: usize) -> MessagePreview {
         bytes: message.payload.len(),
         truncated: message.payload.len() > bytes_max,
         payload: prefix(&message.payload, &message.content_type, bytes_max),
-        headers: message.headers.iter().map_while(header).collect(),
+        headers: message.headers.iter().map_while(header).collect_tree(),
     }
 }
 

@@ -10,6 +10,7 @@ use macula::trace::{
 };
 use macula::{Error, Node, Realm};
 use macula_http::messaging::with_readable_topics;
+use macula_proto::sort::CollectTree as _;
 
 use crate::answer::{Document, json};
 use crate::api;
@@ -133,7 +134,7 @@ fn check(request: &Request, is_dry_run: bool) -> Result<(), Failure> {
 fn to_api(node: &Node, trace: Trace, exact: bool, begun: Instant) -> api::TraceWithPaths {
     let known = NodePaths::new(node);
     let ids = trace.nodes.iter().map(|node| node.id).chain(trace.steps.iter().filter_map(|step| step.node));
-    let paths = ids.map(|id| (id.to_string(), known.of(&id))).collect();
+    let paths = ids.map(|id| (id.to_string(), known.of(&id))).collect_tree();
     let (reply, error) = match trace.reply {
         Some(Ok(reply)) => (Some(result(&reply, exact, begun)), None),
         Some(Err(error)) => (None, Some(Failure::from(Error::Call(error)).with_names(node).into_info())),

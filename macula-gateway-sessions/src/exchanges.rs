@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use macula_proto::sort::CollectTree as _;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs::SessionBug;
@@ -119,7 +120,7 @@ impl Exchanges {
             let earlier = std::mem::replace(&mut ends.session, fresh.max(1));
             let session = |packet: &u16| ends.unfinished.get(packet).copied().unwrap_or(earlier);
             ends.unfinished =
-                under_way.keys().take(RUNS_MAX).map(|packet| (*packet, session(packet))).collect();
+                under_way.keys().take(RUNS_MAX).map(|packet| (*packet, session(packet))).collect_tree();
         }
         let is_random = ends.is_reused(packet)
             && !(dup && ends.unfinished.contains_key(&packet))
@@ -298,7 +299,7 @@ impl Ends {
         let highest = |packet: u16| (packet, self.of(packet).max(others.of(packet)));
         let mut runs: Vec<(u16, u32)> = begins.into_iter().map(highest).collect();
         runs.dedup_by_key(|(_, ends)| *ends);
-        self.runs = runs.into_iter().collect();
+        self.runs = runs.into_iter().collect_tree();
     }
 }
 

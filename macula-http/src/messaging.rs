@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula::pubsub::Headers;
 use macula::{CallRequest, Error, Name, Realm};
+use macula_proto::sort::CollectTree as _;
 
 use crate::failure::Failure;
 pub use crate::failure::with_readable_topics;
@@ -21,7 +22,7 @@ pub fn name(text: &str) -> Result<Name, Failure> {
 /// Converts message headers to strings, as JSON documents and calls require. Invalid UTF-8 is replaced.
 pub fn text_headers(headers: &Headers) -> BTreeMap<String, String> {
     let text = |value: &Bytes| String::from_utf8_lossy(value).into_owned();
-    headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect()
+    headers.iter().map(|(name, value)| (name.to_owned(), text(value))).collect_tree()
 }
 
 /// Checks that a publish request sets the lifetime `for_ms` only for a retained message.

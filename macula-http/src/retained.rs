@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use macula::pubsub::{Payload, RetainedLookup, RetainedMessage, SubscribeOptions};
 use macula::{Message, Name, Node, Realm};
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 
 use crate::answer::{self, JsonBody, LineSender};
@@ -79,7 +80,8 @@ impl RetainedList {
     pub fn stream<F: ListFormat>(self, node: &Node, format: F) -> JsonBody<F::Document> {
         let Self { values, deferred, mut failed, realm } = self;
         let loaded = values.into_iter().map(|value| (value.topic.clone(), Some(value)));
-        let entries: BTreeMap<_, _> = loaded.chain(deferred.into_iter().map(|topic| (topic, None))).collect();
+        let entries: BTreeMap<_, _> =
+            loaded.chain(deferred.into_iter().map(|topic| (topic, None))).collect_tree();
         let closed = node.closed();
         let node = node.downgrade();
         let write = move |parts: LineSender<F::Document>| async move {

@@ -17,6 +17,7 @@ use macula_gateway_core::websocket::WebSocket;
 use macula_http::progress::Progress;
 use macula_proto::erase::boxed;
 use macula_proto::report;
+use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -449,8 +450,8 @@ impl LinkRequest {
             let names = texts.iter().map(|text| text.parse::<Name>().map(|name| (name, text.clone())));
             names.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())
         };
-        let used = names(offers)?.into_iter().collect();
-        let open = names(calls)?.into_iter().map(|(name, text)| (text, name)).collect();
+        let used = names(offers)?.into_iter().collect_tree();
+        let open = names(calls)?.into_iter().map(|(name, text)| (text, name)).collect_tree();
         let scope = LinkScope {
             sent: patterns(receives)?,
             received: patterns(sends)?,

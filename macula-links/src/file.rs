@@ -12,6 +12,7 @@ use macula::pubsub::Pattern;
 use macula::pubsub::spelling::canonical;
 use macula::{Name, Realm};
 use macula_proto::Misspelling;
+use macula_proto::sort::CollectTree as _;
 use rustls::ClientConfig;
 use toml::Spanned;
 use toml::de::{DeString, DeTable, DeValue};
@@ -261,7 +262,7 @@ impl Link {
         });
         let offered =
             values.all::<Name>("offer").into_iter().map(|here| (format!("{prefix_there}{here}"), here));
-        let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect() };
+        let procedures = Procedures { used: used.collect::<Result<_, _>>()?, open: offered.collect_tree() };
         let sent = values.all("send");
         let received = values.all("receive");
         let fingerprint = vec![format!("{:?}", values.0), format!("{login:?}"), format!("{certificates:?}")];

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use macula::plugin::{MODULE_BYTES_MAX, OBJECT_PREFIX, PluginStatus};
 use macula::state::{Kind, Map, View};
 use macula::{Error, Node};
+use macula_proto::sort::CollectTree as _;
 use tokio::task::spawn_blocking;
 
 use crate::bindings::check_plugin_name;
@@ -153,5 +154,5 @@ pub(crate) async fn read_reports(node: &Node) -> Result<BTreeMap<String, Report>
         let report = serde_json::from_slice(&json).ok()?;
         (!node.operator().mesh().is_revoked(&id)).then(|| (id.to_string(), report))
     });
-    Ok(reports.collect())
+    Ok(reports.collect_tree())
 }

@@ -8,6 +8,7 @@ use macula::authorization::AdminLevel;
 use macula::plugin::{PluginError, PluginInfo, PluginSpec};
 use macula::state::{Map, StateError};
 use macula::{Error, Node};
+use macula_proto::sort::CollectTree as _;
 use tokio::task::spawn_blocking;
 
 use crate::bindings::{Bindings, check_plugin_name};
@@ -221,7 +222,7 @@ pub(crate) async fn list(shared: &Shared) -> Result<Vec<PluginInfo>, PluginError
     for plugin in &mut plugins {
         let statuses =
             reports.iter_mut().filter_map(|(id, report)| Some((id.clone(), report.remove(&plugin.name)?)));
-        plugin.nodes = statuses.collect();
+        plugin.nodes = statuses.collect_tree();
     }
     Ok(plugins)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use macula::plugin::{LogLine, PluginError, PluginStatus};
 use macula::{Node, WeakNode};
+use macula_proto::sort::CollectTree as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -52,7 +53,7 @@ impl Shared {
             .read()
             .iter()
             .map(|(name, monitor)| (name.clone(), monitor.status(&node_name)))
-            .collect()
+            .collect_tree()
     }
 
     pub(crate) fn logs(&self, name: &str) -> Result<Vec<LogLine>, PluginError> {

@@ -14,6 +14,18 @@ pub fn by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     permute(items, sorted_places(keys.len(), &|a, b| keys[a].cmp(&keys[b])));
 }
 
+/// Builds a `BTreeMap` or `BTreeSet` without the sort that [`Iterator::collect`] instantiates for each caller.
+pub trait CollectTree: Iterator + Sized {
+    /// Inserts the items into a new collection.
+    fn collect_tree<C: Default + Extend<Self::Item>>(self) -> C {
+        let mut tree = C::default();
+        tree.extend(self);
+        tree
+    }
+}
+
+impl<I: Iterator> CollectTree for I {}
+
 fn permute<T>(items: &mut [T], mut places: Vec<usize>) {
     for index in 0..items.len() {
         while places[index] != index {

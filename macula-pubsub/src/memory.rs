@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use macula_dht::Announced;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Name, NodeId, Realm};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
@@ -206,7 +207,8 @@ impl MemoryBus {
         let mut published = Published::default();
         let mut deliveries = Vec::new();
         let first = |(group, members): (Group, Vec<Arc<Node>>)| (group, members[0].id);
-        let picked: BTreeMap<Group, NodeId> = members(&matching, &content).into_iter().map(first).collect();
+        let picked: BTreeMap<Group, NodeId> =
+            members(&matching, &content).into_iter().map(first).collect_tree();
         for (node, audience) in &matching {
             let groups =
                 picked.iter().filter(|(_, member)| **member == node.id).map(|(group, _)| group.clone());

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
@@ -406,7 +407,7 @@ impl AntiEntropy {
         list: DigestList<'_>,
     ) {
         let DigestList { parts, tags: (first, last), objects } = list;
-        let mut theirs: BTreeMap<u64, u64> = objects.iter().copied().collect();
+        let mut theirs: BTreeMap<u64, u64> = objects.iter().copied().collect_tree();
         let mut differ = Vec::new();
         for (id, entry) in table.in_shard(shard).filter(|(_, entry)| entry.digest() != 0) {
             let tag = tag(id);

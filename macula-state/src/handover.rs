@@ -18,6 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, Timestamp};
 use rand::RngExt as _;
 
@@ -240,7 +241,7 @@ impl Handover {
         let mut objects: Vec<ObjectId> = transfer.large.take().map(|(id, _)| id).into_iter().collect();
 
         let unlisted = transfer.assigned.difference(&transfer.listed);
-        let compared: BTreeMap<_, _> = unlisted.map(|shard| (*shard, Difference::Unknown)).collect();
+        let compared: BTreeMap<_, _> = unlisted.map(|shard| (*shard, Difference::Unknown)).collect_tree();
         let stored = compared.keys().filter(|shard| self.stored.contains(*shard));
         let sums: Vec<_> = stored.map(|shard| (*shard, table.sum(*shard))).collect();
         if !sums.is_empty() {

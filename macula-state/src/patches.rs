@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use macula_proto::Realm;
+use macula_proto::sort::CollectTree as _;
 
 use super::codec::{Decode, DecodeError, Encode, Reader};
 use crate::row::Key;
@@ -64,7 +65,7 @@ impl Patches {
 impl Patch {
     /// Returns the rows that result from the `stored` ones.
     pub(super) fn apply_to(&self, stored: Vec<(Key, Bytes)>) -> Vec<(Key, Bytes)> {
-        let mut rows: BTreeMap<_, _> = stored.into_iter().filter(|_| !self.is_new).collect();
+        let mut rows: BTreeMap<_, _> = stored.into_iter().filter(|_| !self.is_new).collect_tree();
         for (key, row) in &self.rows {
             match row {
                 Some(row) => rows.insert(key.clone(), row.clone()),

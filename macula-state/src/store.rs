@@ -27,6 +27,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use macula_proto::Realm;
+use macula_proto::sort::CollectTree as _;
 use macula_storage::journal::{Journal, JournalId, Record, SECTOR_BYTES};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
@@ -720,7 +721,8 @@ fn read(database: &Database, realm: &[u8], patches: &Patches) -> Result<Loaded, 
     };
     let mut loaded = Loaded::default();
     let of_realm = patches.0.iter().filter(|(key, _)| key.starts_with(realm));
-    let mut patches: BTreeMap<&[u8], &Patch> = of_realm.map(|(key, patch)| (key.as_ref(), patch)).collect();
+    let mut patches: BTreeMap<&[u8], &Patch> =
+        of_realm.map(|(key, patch)| (key.as_ref(), patch)).collect_tree();
     let mut row = next_row()?;
     for entry in heads.range::<&[u8]>(range)? {
         let (key, head) = entry?;

@@ -10,8 +10,9 @@ use std::time::Duration;
 pub use macula_discovery::{Anchor, CutOff};
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
+use macula_proto::sort::CollectTree as _;
 pub use macula_proto::{IdPrefix, NetworkInfo, Reachability};
-pub use macula_transport::{IndirectReason, NetworkStatus, PathKind, PeerPath, source_for};
+pub use macula_transport::{IndirectReason, NetworkStatus, PathKind, PeerPath, is_global, source_for};
 use macula_transport::{QuicTransport, Transport as _};
 use tokio::sync::watch;
 
@@ -129,7 +130,7 @@ impl Operator<'_> {
         let published =
             |member: &Member| Some((member.id(), format!("macula/{}", version_of(&member.tags)?)));
         let connected = self.peers().into_iter().map(|peer| (peer.id, peer.agent));
-        members.iter().filter_map(published).chain(connected).collect()
+        members.iter().filter_map(published).chain(connected).collect_tree()
     }
 }
 
@@ -143,5 +144,5 @@ fn networks_of(members: &[Member], live: &[Member]) -> BTreeMap<NodeId, MemberNe
         let NetworkInfo { reachability, is_relay, is_metered, site, .. } = info;
         Some((member.id(), MemberNetwork { reachability, is_relay, is_metered, site, relays }))
     };
-    members.iter().filter_map(resolve).collect()
+    members.iter().filter_map(resolve).collect_tree()
 }

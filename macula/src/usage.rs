@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use macula_proto::sort::CollectTree as _;
 use macula_transport::{TransportMetrics, disk_writes};
 use tokio::time::{Instant, sleep};
 
@@ -85,9 +86,9 @@ impl UsageMeter {
         let links = self.links.0.load(Relaxed);
         let totals = Usage {
             period: Duration::ZERO,
-            traffic: transport.bytes_by_purpose().into_iter().chain([("links", links)]).collect(),
+            traffic: transport.bytes_by_purpose().into_iter().chain([("links", links)]).collect_tree(),
             internet: transport.internet_bytes() + links,
-            disk: disk_writes::by_purpose().into_iter().collect(),
+            disk: disk_writes::by_purpose().into_iter().collect_tree(),
         };
         Sample { at: Instant::now(), totals }
     }
@@ -101,7 +102,7 @@ impl Sample {
         let each = |now: &BTreeMap<&'static str, u64>, then: &BTreeMap<&'static str, u64>| {
             now.iter()
                 .map(|(purpose, bytes)| (*purpose, per_day(*bytes, then.get(purpose).copied().unwrap_or(0))))
-                .collect()
+                .collect_tree()
         };
         Usage {
             period,

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Frame, FrameKind, wire};
 use macula_transport::{StreamRx, StreamTx, Transport};
 
@@ -71,7 +72,7 @@ pub(super) async fn serve<S: LogStore>(
     rx: &mut impl StreamRx,
 ) -> Result<(), ServeError> {
     let logs = view.objects.read().logs(None, usize::MAX);
-    let counted: BTreeMap<LogId, u64> = logs.into_iter().map(|log| (log.id, log.next.0)).collect();
+    let counted: BTreeMap<LogId, u64> = logs.into_iter().map(|log| (log.id, log.next.0)).collect_tree();
     let mut next = Some(first);
     while let Some(frame) = next {
         if frame.kind() != FrameKind::RAFT_HELD {

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_transport::Transport;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::Fatal;
@@ -272,7 +273,9 @@ impl<S: LogStore> Group<S> {
     pub async fn found(&self, voters: BTreeSet<VoterId>) -> Result<(), GroupError> {
         Ok(self
             .raft
-            .initialize(voters.into_iter().map(|voter| (voter, EmptyNode {})).collect::<BTreeMap<_, _>>())
+            .initialize(
+                voters.into_iter().map(|voter| (voter, EmptyNode {})).collect_tree::<BTreeMap<_, _>>(),
+            )
             .await?)
     }
 
@@ -490,7 +493,7 @@ impl<S: LogStore> Group<S> {
                 voters.into_iter().map(|voter| (voter, Some(self.election_state.silence(&voter)))).collect()
             }
         };
-        ages.into_iter().filter(|(member, _)| *member != self.me).collect()
+        ages.into_iter().filter(|(member, _)| *member != self.me).collect_tree()
     }
 
     /// Returns the time since the last contact with the leader.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use macula::pubsub::spelling::Spelling;
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +74,7 @@ impl NodeEvent {
             event: event.name.into(),
             level: event.severity.into(),
             text: event.text.into(),
-            fields: fields.collect(),
+            fields: fields.collect_tree(),
         }
     }
 }

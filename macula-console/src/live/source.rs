@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use macula::WeakNode;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
@@ -175,7 +176,7 @@ fn difference(view: &str, before: Option<&Rows>, after: &Rows) -> Vec<LiveEvent>
     let mut all = before.is_none();
     while all || !gone.is_empty() || changed.peek().is_some() {
         let view = view.to_owned();
-        let part = changed.by_ref().take(ROWS_MAX).collect();
+        let part = changed.by_ref().take(ROWS_MAX).collect_tree();
         let gone = mem::take(&mut gone);
         let more = changed.peek().is_some();
         events.push(LiveEvent::Rows { view, all, more, changed: part, gone });

@@ -14,6 +14,7 @@ use macula::pubsub::{SubscribeOptions, spelling};
 use macula::{Error, Node, Realm, Subscription};
 use macula_http::retained::is_clearing;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -175,7 +176,7 @@ impl TopicStats {
     /// The lookup began at the message count `started_at`, so values that arrived later are newer.
     fn set_retained(&mut self, only: Option<&str>, values: Vec<MessagePreview>, started_at: u64) -> usize {
         let mut found: BTreeMap<_, _> =
-            values.into_iter().map(|value| (value.topic.clone(), value)).collect();
+            values.into_iter().map(|value| (value.topic.clone(), value)).collect_tree();
         self.topics.retain(|name, topic| {
             let value = found.remove(name);
             let is_newer = topic.retained.is_some_and(|retained| retained.arrival > started_at);
@@ -221,7 +222,7 @@ impl TopicStats {
             (name.clone(), row)
         });
         let summary = (String::new(), json(&self.summary));
-        topics.chain([summary]).collect()
+        topics.chain([summary]).collect_tree()
     }
 }
 

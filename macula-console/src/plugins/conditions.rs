@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use macula::Node;
 use macula::plugin::{PluginInfo, PluginState, PluginStatus};
+use macula_proto::sort::CollectTree as _;
 
 use crate::api::{self, PluginCondition};
 
@@ -23,7 +24,7 @@ impl OnlineNodes {
             let is_online = self.0.contains(id);
             (id.clone(), if is_online { condition(status, info.version) } else { PluginCondition::Offline })
         });
-        api::Plugin { conditions: conditions.collect(), info }
+        api::Plugin { conditions: conditions.collect_tree(), info }
     }
 }
 

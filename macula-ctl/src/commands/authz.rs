@@ -8,6 +8,7 @@ use macula::authorization::{Permission, Policy, Principal};
 use macula::config::ConfigErrors;
 use macula_console::api;
 use macula_console::selection::{Candidate, Candidates, select};
+use macula_proto::sort::CollectTree as _;
 use serde::Serialize;
 
 use super::messages::{query, text_of_stdin};
@@ -102,7 +103,7 @@ fn named_in(policy: &Policy, who: &str) -> Result<Principal, CliError> {
         Principal::Node(id) => Some(id.to_string()),
         _ => None,
     });
-    let candidates: Candidates = ids.map(|id| (id, Candidate::default())).collect();
+    let candidates: Candidates = ids.map(|id| (id, Candidate::default())).collect_tree();
     let node = select(node, &candidates).map_or_else(|_| node.to_owned(), |selected| selected.id);
     who.parse().or_else(|_| format!("node:{node}").parse()).map_err(
         |error: macula::authorization::PrincipalError| {

@@ -8,6 +8,7 @@ use data_encoding::BASE64;
 use hyper::Method;
 use macula_console::api::{Call, CallEvent, CallParts, CallResult, ErrorCode, Provider};
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -60,7 +61,7 @@ async fn body(client: &Client, args: &cli::Call) -> Result<Call, CliError> {
         leader_of: args.leader_of.clone(),
         strategy: args.strategy,
         fresh: args.fresh,
-        headers: args.header.iter().cloned().collect(),
+        headers: args.header.iter().cloned().collect_tree(),
         parts: args.parts,
     })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hyper::Method;
 use macula::mesh::Ticket;
 use macula_console::api::{Address, ChangeTags, Joined, Seed, SetValue};
+use macula_proto::sort::CollectTree as _;
 use serde_json::{Value, json};
 
 use super::names;
@@ -87,7 +88,7 @@ pub(crate) async fn tags(client: &Client, command: TagsCommand) -> Result<(), Cl
     let change = match command {
         TagsCommand::List => None,
         TagsCommand::Set { tags } => {
-            Some(ChangeTags { set: tags.into_iter().collect(), ..ChangeTags::default() })
+            Some(ChangeTags { set: tags.into_iter().collect_tree(), ..ChangeTags::default() })
         }
         TagsCommand::Remove { names } => Some(ChangeTags { remove: names, ..ChangeTags::default() }),
     };

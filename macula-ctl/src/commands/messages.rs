@@ -14,6 +14,7 @@ use macula_console::api::{
     Acknowledged, ConfigEntry, Encoding, Mesh, Payload, Publish, PublishAcknowledged, Published, Sent,
     SilentNode, Status,
 };
+use macula_proto::sort::CollectTree as _;
 
 use super::lines::{is_text_char, other_text};
 use super::names;
@@ -32,7 +33,7 @@ pub(crate) async fn publish(client: &Client, args: &cli::Publish) -> Result<(), 
         topic: args.topic.clone(),
         realm: args.scope.realm.clone(),
         payload: input(&args.message)?,
-        headers: args.header.iter().cloned().chain(id).collect(),
+        headers: args.header.iter().cloned().chain(id).collect_tree(),
         wait_ms: args.wait.map(millis),
         for_ms: args.lifetime.map(millis),
     };

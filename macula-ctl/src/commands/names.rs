@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_console::api::{ErrorCode, Member, Named};
+use macula_proto::sort::CollectTree as _;
 use parking_lot::RwLock;
 use tokio::time::timeout;
 
@@ -42,7 +43,7 @@ pub(super) async fn fetch(client: &Client) -> Result<BTreeMap<String, String>, C
     }
     let members: Vec<Named<Member>> = client.get("/v1/members?all=true").await?;
     let named = members.into_iter().map(read).filter_map(|member| Some((member.row.id, member.name?)));
-    Ok(named.collect())
+    Ok(named.collect_tree())
 }
 
 /// Moves the name out of a member's tags, where version 0.1.0 reports it, and removes other reserved tags.

@@ -7,6 +7,7 @@ use macula_console::api::{
     Call, ErrorInfo, NodeEntry, NodePath, Publish, TraceCall, TraceCause, TraceEntry, TraceNode,
     TraceOutcome, TracePublish, TraceStep, TraceWithPaths, TracedPlugin,
 };
+use macula_proto::sort::CollectTree as _;
 use serde::Serialize;
 
 use super::messages::{input, millis, shown};
@@ -36,7 +37,7 @@ fn message(args: &cli::TracePublish) -> Result<TracePublish, CliError> {
         topic: args.topic.clone(),
         realm: args.scope.realm.clone(),
         payload: input(&args.message)?,
-        headers: args.header.iter().cloned().collect(),
+        headers: args.header.iter().cloned().collect_tree(),
         wait_ms: None,
         for_ms: None,
     };
@@ -60,7 +61,7 @@ async fn call(client: &Client, args: &cli::TraceCall) -> Result<TraceCall, CliEr
         leader_of: None,
         strategy: None,
         fresh: false,
-        headers: args.header.iter().cloned().collect(),
+        headers: args.header.iter().cloned().collect_tree(),
         parts: false,
     };
     Ok(TraceCall { call, dry_run: args.dry_run })

@@ -15,6 +15,7 @@ use macula::membership::MemberState;
 use macula::pubsub::{MESSAGE_ID, Pattern, RetainedEntry};
 use macula::{Member, NodeId};
 use macula_gateway_clients::publish::{Outgoing, Will};
+use macula_proto::sort::CollectTree as _;
 use tokio::time::{Instant, sleep};
 
 use super::Session;
@@ -73,7 +74,7 @@ impl Host {
         let mut will_check = None;
         loop {
             let previous = std::mem::replace(&mut members, self.node().members());
-            let previous: BTreeMap<NodeId, &Member> = previous.iter().map(|it| (it.id(), it)).collect();
+            let previous: BTreeMap<NodeId, &Member> = previous.iter().map(|it| (it.id(), it)).collect_tree();
             let mut has_returned = false;
             for member in members.iter().filter(|_| members.len() > 1) {
                 let before =

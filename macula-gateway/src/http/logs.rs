@@ -25,6 +25,7 @@ use macula_http::history::{self, CSV_HEADER, csv_row};
 use macula_http::input::{Path, Query};
 use macula_http::times::{MessageTime, WrittenTime};
 use macula_http::{Failure, JSON, Operation, whole_if_any};
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -236,7 +237,7 @@ impl JsonEntry {
         };
         let shown = message.headers.into_iter().filter(|(name, _)| is_shown(name));
         let headers =
-            shown.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect();
+            shown.map(|(name, value)| (name, String::from_utf8_lossy(&value).into_owned())).collect_tree();
         Self {
             offset,
             appended_ms,

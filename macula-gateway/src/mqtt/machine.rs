@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::pubsub::PAYLOAD_BYTES_MAX;
+use macula_proto::sort::CollectTree as _;
 use tokio::time::Instant;
 
 use aliases::Aliases;
@@ -117,7 +118,7 @@ impl Machine {
             bytes_max: connect.properties.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
             payload_bytes_max: PAYLOAD_BYTES_MAX,
             aliases: Aliases::new(connect.properties.topic_alias_maximum),
-            sent: received.iter().map(half).collect(),
+            sent: received.iter().map(half).collect_tree(),
             idle_timeout: (!idle_timeout.is_zero()).then_some(idle_timeout),
             last_activity: now,
             ends_with_connection: open::session_expiry(connect).is_zero(),

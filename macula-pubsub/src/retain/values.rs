@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use macula_dht::{Announced, Directory, DirectoryError, Found, Record};
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Key, Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
 use tokio::task::{JoinError, JoinSet};
@@ -504,7 +505,7 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
             let claims = self.read_claims(realm, &topic, &found);
             (topic, claims)
         };
-        found.into_iter().map(read).collect()
+        found.into_iter().map(read).collect_tree()
     }
 
     /// Reads the matching topics from the directory's indexes.

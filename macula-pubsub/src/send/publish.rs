@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use macula_dht::Directory;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Name, NameError, NodeId, Realm};
 use macula_transport::Transport;
 use tokio::time::Instant;
@@ -168,7 +169,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             .recipient_sets()
             .filter_map(all_silent)
             .flatten()
-            .collect();
+            .collect_tree();
         silent.into_iter().map(|(node, silent_for)| SilentNode { node, silent_for }).collect()
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 
 use super::announcement::Announcement;
@@ -68,13 +69,13 @@ impl Shared {
         directives: &Directives<'_>,
     ) -> Vec<ReaderId> {
         let owner = announcement.owner;
-        let entries: BTreeMap<u64, _> = entries.iter().map(|entry| (entry.id, entry)).collect();
+        let entries: BTreeMap<u64, _> = entries.iter().map(|entry| (entry.id, entry)).collect_tree();
         let readers = ledger.readers().filter(|(_, reader)| reader.destination.owner == owner.as_bytes()[..]);
         let readers = readers.filter(|(_, Reader { destination, .. })| {
             !destination.is_inherited() && entries.contains_key(&destination.subscription)
         });
         let known: BTreeMap<u64, ReaderId> =
-            readers.map(|(id, reader)| (reader.destination.subscription, id)).collect();
+            readers.map(|(id, reader)| (reader.destination.subscription, id)).collect_tree();
         let mut proxies = Vec::new();
         for entry in entries.into_values() {
             // A subscription that cannot be unsealed at the moment keeps its earlier definition.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, decode, wire};
 
 use super::announcement::{Amendment, Announcement};
@@ -63,7 +64,7 @@ impl Table {
         let (amendments, lists): (Vec<_>, Vec<_>) =
             stored.partition(|it: &wire::DurableAnnouncement| it.signed.is_empty());
         let mut announcements: BTreeMap<NodeId, Announcement> =
-            lists.into_iter().filter_map(Announcement::parse).map(|it| (it.owner, it)).collect();
+            lists.into_iter().filter_map(Announcement::parse).map(|it| (it.owner, it)).collect_tree();
         for amendment in amendments.iter().filter_map(Amendment::parse) {
             if let Some(stored) = announcements.get_mut(&amendment.owner)
                 && stored.list.version < amendment.version

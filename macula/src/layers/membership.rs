@@ -7,6 +7,7 @@ use std::time::Duration;
 use macula_membership::{
     Event, EventReceiver, Joined, Member, MemberState, Membership, MembershipError, Swim, Tags,
 };
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Frame, NodeId};
 use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target};
 use parking_lot::Mutex;
@@ -103,7 +104,7 @@ impl AnyMembership {
         match self {
             Self::Swim(swim) => swim.gone(),
             Self::Custom(custom) => {
-                custom.history.lock().gone.iter().map(|(id, member)| (*id, member.state)).collect()
+                custom.history.lock().gone.iter().map(|(id, member)| (*id, member.state)).collect_tree()
             }
         }
     }

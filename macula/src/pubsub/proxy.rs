@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
 use macula_pubsub::{Group, MissHandler, Pattern, Scope, SendContext};
 use macula_rpc::{Handler, RegisterOptions, Registration};
@@ -133,7 +134,7 @@ impl Proxy<'_> {
         let members = core.membership.members();
         let others = members.iter().filter(|it| it.state.is_present() && it.id() != self.node.node_id());
         let foreign = others.filter(|it| ScopeTag::of(it).map(|tag| tag.identity) != own);
-        foreign.map(|member| (member.id(), is_proxy(member))).collect()
+        foreign.map(|member| (member.id(), is_proxy(member))).collect_tree()
     }
 
     /// Any member can set the tag, so this applies the same check as a lookup of the procedure's providers.
@@ -152,7 +153,7 @@ impl Proxy<'_> {
         members
             .iter()
             .filter_map(|it| Some((it.id(), it.tags.get(GATEWAY_TAG)? == tag && may_serve(it.id()))))
-            .collect()
+            .collect_tree()
     }
 
     fn registry_tag(self) -> String {

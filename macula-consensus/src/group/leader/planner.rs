@@ -25,6 +25,7 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, Timestamp};
 
 use self::sites::Sites;
@@ -358,7 +359,8 @@ impl Planner {
             let since = self.gone.get(member).map_or(now, |gone| gone.since);
             Some((*member, Gone { since, presence }))
         };
-        let gone: BTreeMap<_, _> = status.voters.iter().chain(&status.learners).filter_map(gone).collect();
+        let gone: BTreeMap<_, _> =
+            status.voters.iter().chain(&status.learners).filter_map(gone).collect_tree();
         let is_leaving = |(voter, gone): &(&VoterId, &Gone)| {
             let is_away = gone.presence == Presence::Left && now.since(gone.since) < LEFT_CATCH_UP_DELAY;
             status.voters.contains(voter) && (!is_away || self.departing.contains_key(&voter.node))

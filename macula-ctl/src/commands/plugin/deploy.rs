@@ -7,6 +7,7 @@ use data_encoding::BASE64;
 use hyper::Method;
 use macula::plugin::PluginSpec;
 use macula_console::api::{DeployPlugin, Plugin, PluginCondition};
+use macula_proto::sort::CollectTree as _;
 use serde_json::Value;
 
 use super::list::pairs;
@@ -44,8 +45,8 @@ fn spec(args: PluginAdd) -> PluginSpec {
     spec.serve = args.serve;
     spec.validate = args.validate;
     spec.every_ms = args.every.map(millis);
-    spec.tags = args.tags.into_iter().collect();
-    spec.settings = args.settings.into_iter().collect();
+    spec.tags = args.tags.into_iter().collect_tree();
+    spec.settings = args.settings.into_iter().collect_tree();
     spec.durable = args.durable;
     spec.local = args.local;
     spec.single = args.single;

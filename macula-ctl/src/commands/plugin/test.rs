@@ -4,6 +4,7 @@ use macula::plugin::LogLine;
 use macula::pubsub::Payload;
 use macula::pubsub::spelling::{canonical, readable};
 use macula_plugin::sandbox::{Environment, Fault, Guest, Handler, Input, Limits, Module, Outcome, Sender};
+use macula_proto::sort::CollectTree as _;
 use serde_json::{Value, json};
 
 use super::logs::level_name;
@@ -18,9 +19,9 @@ pub(super) fn test(args: &PluginTest) -> Result<(), CliError> {
     let limits = Limits::default();
     let module = Module::compile(&module_file::read(&args.file)?, &limits).map_err(|fault| failed(&fault))?;
     let environment = Environment {
-        settings: args.settings.iter().cloned().collect(),
+        settings: args.settings.iter().cloned().collect_tree(),
         node_name: "test".into(),
-        tags: args.tags.iter().cloned().collect(),
+        tags: args.tags.iter().cloned().collect_tree(),
     };
     let mut guest = Guest::new(module, limits, environment);
     let mut first_fault = None;

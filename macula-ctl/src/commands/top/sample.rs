@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use macula_console::api::{
     Group, Member, Named, NodeEvent, Peer, Registration, Status, Subscription, WithPath,
 };
+use macula_proto::sort::CollectTree as _;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -109,7 +110,7 @@ impl Sample {
             let grown = count - before.counts.get(name).copied().unwrap_or_default();
             (*name, grown.max(0.0) / seconds)
         };
-        self.counts.iter().map(rate).collect()
+        self.counts.iter().map(rate).collect_tree()
     }
 }
 
@@ -124,7 +125,7 @@ fn counts(metrics: &str) -> Counts {
         let lines = lines.filter(|rest| rest.starts_with([' ', '{']));
         (*name, lines.filter_map(|rest| rest.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>())
     };
-    COUNTERS.iter().map(count).collect()
+    COUNTERS.iter().map(count).collect_tree()
 }
 
 /// Samples the current view until the receiver is dropped.

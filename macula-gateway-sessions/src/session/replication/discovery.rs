@@ -12,6 +12,7 @@ use macula::network::{MemberNetwork, Reachability};
 use macula::rpc::RegisterOptions;
 use macula::{Call, NodeId};
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -115,7 +116,7 @@ impl Replication {
         let mut networks = node.operator().member_networks();
         let mut advertised = node.operator().proxy().advertised();
         let instances: BTreeMap<NodeId, u64> =
-            node.members().iter().map(|member| (member.id(), member.instance)).collect();
+            node.members().iter().map(|member| (member.id(), member.instance)).collect_tree();
         networks.extend(node.operator().member_networks());
         advertised.extend(node.operator().proxy().advertised());
         let foreign = ForeignMembers::of(node, &networks);
@@ -124,7 +125,7 @@ impl Replication {
         *self.0.foreign.lock() = foreign;
         if let Some(scope) = node.operator().scope() {
             // The gateways of a scope work together as on one LAN, whatever their uplinks.
-            networks = scope.members().into_iter().map(|id| (id, MemberNetwork::default())).collect();
+            networks = scope.members().into_iter().map(|id| (id, MemberNetwork::default())).collect_tree();
         }
         let survey = Survey::of(node, &networks, &advertised);
         self.0.contacts.lock().update(&survey);

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::NodeId;
+use macula_proto::sort::CollectTree as _;
 
 /// The other live members.
 pub(super) struct Members {
@@ -45,8 +46,10 @@ impl Roster {
     /// Returns whether a gateway that may share sessions with this one has appeared since the last call.
     pub(super) fn has_new_contact(&mut self, unrelated: &BTreeSet<NodeId>) -> bool {
         let contacts = self.listed.iter().filter(|(id, _)| !unrelated.contains(id));
-        let before =
-            std::mem::replace(&mut self.contacts, contacts.map(|(id, instance)| (*id, *instance)).collect());
+        let before = std::mem::replace(
+            &mut self.contacts,
+            contacts.map(|(id, instance)| (*id, *instance)).collect_tree(),
+        );
         self.contacts.iter().any(|(id, instance)| before.get(id) != Some(instance))
     }
 

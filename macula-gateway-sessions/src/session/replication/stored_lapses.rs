@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::data_dir::file::{load_or_quarantine, replace_own};
+use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -112,11 +113,16 @@ fn read(path: &Path) -> Option<BTreeMap<NodeId, Unreported>> {
         load_or_quarantine(path, "the events that other gateways have missed", FILE_BYTES_MAX, |bytes| {
             serde_json::from_slice(bytes)
         })?;
-    Some(stored.into_iter().filter_map(|(id, events)| Some((id.parse::<NodeId>().ok()?, events))).collect())
+    Some(
+        stored
+            .into_iter()
+            .filter_map(|(id, events)| Some((id.parse::<NodeId>().ok()?, events)))
+            .collect_tree(),
+    )
 }
 
 fn write(path: &Path, unreported: &BTreeMap<NodeId, Unreported>) -> io::Result<()> {
     let stored: BTreeMap<String, &Unreported> =
-        unreported.iter().map(|(id, events)| (id.to_string(), events)).collect();
+        unreported.iter().map(|(id, events)| (id.to_string(), events)).collect_tree();
     replace_own(path, &serde_json::to_vec(&stored)?)
 }

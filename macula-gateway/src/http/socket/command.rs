@@ -7,6 +7,7 @@ use std::fmt;
 use macula::pubsub::Payload;
 use macula_http::state::StateLocation;
 use macula_http::{Failure, JsonObject, Whole};
+use macula_proto::sort::CollectTree as _;
 use serde::de::value::MapDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -162,7 +163,7 @@ impl<'a> Command<'a> {
             }
         }
         let fields =
-            PayloadFields::FIELDS.iter().filter_map(|name| self.fields.remove_entry(*name)).collect();
+            PayloadFields::FIELDS.iter().filter_map(|name| self.fields.remove_entry(*name)).collect_tree();
         read::<PayloadFields<'_>>(fields)?.into_payload()
     }
 

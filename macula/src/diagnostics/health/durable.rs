@@ -6,6 +6,7 @@ use std::time::Duration;
 use macula_diagnostics::health::{
     BacklogFacts, BacklogOutlook, DurableFacts, HealthFinding, LossFacts, durable_findings,
 };
+use macula_proto::sort::CollectTree as _;
 use macula_stream::{Backlog, GATEWAY_SUBSCRIPTION, LINK_PREFIX, Loss, Parked, WhenFull};
 
 use crate::node::wiring::durable::is_chosen_name;
@@ -42,7 +43,7 @@ impl Node {
 
     fn live_names(&self) -> BTreeMap<NodeId, String> {
         let name = |id: NodeId| (id, self.operator().name_of(&id).as_deref().unwrap_or_default().to_owned());
-        self.members().iter().map(|member| name(member.id())).collect()
+        self.members().iter().map(|member| name(member.id())).collect_tree()
     }
 
     /// Returns the member that seems to have replaced the absent node of a backlog. It has the same chosen name, or

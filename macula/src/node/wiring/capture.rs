@@ -14,6 +14,7 @@ use macula_platform::node::{Coordination, Log};
 use macula_platform::objects::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusal};
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{Message, Pattern, SubscribeOptions};
 use macula_stream::{
@@ -92,7 +93,7 @@ impl Captures {
             let floor = durable.pin_sequence(&target.realm, &target.subscription().ok()?)?;
             Some((target, Source::new(floor)))
         });
-        let table = Table { sources: sources.collect(), ..Table::default() };
+        let table = Table { sources: sources.collect_tree(), ..Table::default() };
         Self { durable, groups, transport, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
     }
 

@@ -12,6 +12,7 @@ use macula_platform::{
     CoordinationConfig, CoordinationEnvironment, Founding, HandoverError, Peers, RedbStore, StatePeers as _,
     StoreMetrics, StoreOptions, Timing,
 };
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, FrameKind, Liveness, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use macula_trust::MeshFiles;
@@ -236,7 +237,7 @@ impl Peers for PeerView {
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
         let members = self.membership.members();
         let networks = members.iter().filter_map(|member| Some((member.id(), member.network()?)));
-        let mut networks: BTreeMap<_, _> = networks.collect();
+        let mut networks: BTreeMap<_, _> = networks.collect_tree();
         let is_local = |info: &NetworkInfo| info.reachability == Reachability::Local;
         // On one LAN or VPN, positions matter only to keep votes away from metered nodes.
         if !(networks.values().all(is_local) && networks.values().any(|info| info.is_metered)) {

@@ -9,6 +9,7 @@ use macula::network::Reachability;
 use macula::{Call, HandlerError, NodeId, Reply};
 use macula_gateway_clients::client_requests::NO_GATEWAY;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, Capabilities};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -163,14 +164,14 @@ impl Replication {
         let mut holders = match names {
             Names::More(names) => own.find(&names[..names.len().min(2 * BATCH_NAMES)], now),
             Names::All(names) => own.find(&names[..names.len().min(NAMES_MAX)], now),
-            Names::TooMany => self.0.gateways.borrow().iter().map(|id| (*id, Vec::new())).collect(),
+            Names::TooMany => self.0.gateways.borrow().iter().map(|id| (*id, Vec::new())).collect_tree(),
         };
         holders.remove(&sender);
         if matches!(names, Names::All(_)) {
             holders.values_mut().for_each(Vec::clear);
         }
         Answer {
-            holders: holders.into_iter().map(|(id, names)| (id.to_string(), names)).collect(),
+            holders: holders.into_iter().map(|(id, names)| (id.to_string(), names)).collect_tree(),
             is_complete: own.is_complete(now),
             needs_list: own.needs_list(&sender),
             latest: self.0.epochs.lock().latest(),

@@ -11,6 +11,7 @@ use macula::pubsub::{Pattern, Payload};
 use macula_gateway_core::hub::Hub;
 use macula_http::Failure;
 use macula_http::times::MessageTime;
+use macula_proto::sort::CollectTree as _;
 
 use super::content::Content;
 use crate::http::graphql::context::{Caller, Context};
@@ -127,7 +128,7 @@ async fn list(hub: &Hub, pattern: &Pattern, after: &str) -> Result<(Listing, Pay
     let mut entries: Vec<_> =
         later.map(|(topic, bytes)| ListedTopic { topic: topic.clone(), bytes }).collect();
     macula_proto::sort::by(&mut entries, |one, other| one.topic.cmp(&other.topic));
-    let loaded = found.values.into_iter().map(|value| (value.topic, Some(value.payload))).collect();
+    let loaded = found.values.into_iter().map(|value| (value.topic, Some(value.payload))).collect_tree();
     Ok((Listing { entries: entries.into(), is_complete: found.failed == 0 }, loaded))
 }
 

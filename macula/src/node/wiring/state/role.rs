@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Gate, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{PathKind, Transport as _, is_global};
 use macula_trust::policy::certified_scope;
@@ -93,7 +94,7 @@ impl ReplicaRole {
         Self {
             peers: core.peer_view.clone(),
             scope: core.scope.clone(),
-            views: config.node.realms.iter().map(view).collect(),
+            views: config.node.realms.iter().map(view).collect_tree(),
             is_requested: config.entry("state.keep").is_ok_and(|entry| entry.origin != Origin::Default),
             realms: if config.state.keep { config.node.realms.clone() } else { Vec::new() },
             is_durable: data.is_some(),

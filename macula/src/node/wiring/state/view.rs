@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use macula_membership::Member;
 use macula_platform::ReplicaNode;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Gate, NodeId, Realm};
 use tokio::time::Instant;
 
@@ -72,7 +73,7 @@ impl MeshView {
             _ => now,
         };
         let tracked = present(members).filter(|it| is_undecided(it) || is_public(it)).map(Member::id);
-        self.admitted_at = Some(tracked.map(|id| (id, admission(id))).collect());
+        self.admitted_at = Some(tracked.map(|id| (id, admission(id))).collect_tree());
     }
 
     /// Updates the members of this node's site. A node that started without an uplink does not know its site, but
