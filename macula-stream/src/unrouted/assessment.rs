@@ -10,6 +10,8 @@
 //!
 //! New nodes that list only each other therefore count down to zero, while those behind a cut uplink do not. Any other
 //! neighbour says nothing about the mesh, since it may have been cut off for months.
+//!
+//! For the same reason, a scoped site that knows of a server, or of an absent key holder, believes no other site.
 
 use macula_proto::NodeId;
 
@@ -36,6 +38,10 @@ pub struct JoinView {
     pub servers: Vec<NodeId>,
     /// Whether the node founds a mesh with its first peer, instead of waiting for an established one.
     pub may_found: bool,
+    /// The members that have a scope.
+    pub sites: Vec<NodeId>,
+    /// The nodes that hold the authority's key, and the servers that are absent.
+    pub hubs: Vec<NodeId>,
 }
 
 impl TableSources {
@@ -64,16 +70,33 @@ impl TableSources {
     /// Returns the uncertainty of the node `me`.
     pub(super) fn uncertainty(&self, me: NodeId, view: &JoinView) -> u32 {
         let has_seeds = view.has_silent_seed || !view.seeds.is_empty();
+        let is_member = |node: &NodeId| view.outside.contains(node) || view.inside.contains(node);
+        let lacks_hub = !view.hubs.is_empty() && !view.hubs.iter().any(is_member);
+        if view.sites.contains(&me) && (lacks_hub || view.servers.iter().any(|it| !view.sites.contains(it))) {
+            let is_hub = |node: &NodeId| {
+                let is_only_way =
+                    view.seeds.contains(node) && !view.has_silent_seed && !view.sites.contains(node);
+                view.servers.contains(node) || view.hubs.contains(node) || is_only_way
+            };
+            let is_informed = self
+                .0
+                .iter()
+                .any(|(node, uncertainty)| *uncertainty == 0 && view.outside.contains(node) && is_hub(node));
+            return if is_informed { 0 } else { UNCERTAINTY_MAX };
+        }
         let mut highest = 0;
         for (node, uncertainty) in &self.0 {
             let is_seed = !has_seeds || view.seeds.contains(node);
             let is_outside = view.outside.contains(node);
-            if is_outside && *uncertainty == 0 && (is_seed || view.servers.contains(node)) {
+            let is_between_sites = view.sites.contains(&me) && view.sites.contains(node);
+            if is_outside
+                && *uncertainty == 0
+                && (is_seed && !is_between_sites || view.servers.contains(node))
+            {
                 return 0;
             }
             if is_seed {
-                let is_member = is_outside || view.inside.contains(node);
-                highest = highest.max(if is_member { *uncertainty } else { UNCERTAINTY_MAX });
+                highest = highest.max(if is_member(node) { *uncertainty } else { UNCERTAINTY_MAX });
             }
         }
         let lacks_table = match has_seeds {
@@ -103,7 +126,7 @@ mod tests {
             inside: vec![SIBLING],
             outside: vec![NEIGHBOUR, SERVER],
             servers: vec![SERVER],
-            may_found: false,
+            ..JoinView::default()
         };
         TableSources(vec![source]).uncertainty(ME, &view)
     }
@@ -115,6 +138,25 @@ mod tests {
         assert_eq!(assess((NEIGHBOUR, 0), &[], true), UNCERTAINTY_MAX);
         assert_eq!(assess((NEIGHBOUR, 1), &[NEIGHBOUR], true), UNCERTAINTY_MAX);
         assert_eq!(assess((SIBLING, 0), &[SIBLING], true), UNCERTAINTY_MAX);
+    }
+
+    #[test]
+    fn a_site_believes_no_neighbour_until_it_has_the_table_of_its_server() {
+        let mut view = JoinView {
+            inside: vec![ME, SIBLING],
+            outside: vec![NEIGHBOUR],
+            sites: vec![ME, SIBLING, NEIGHBOUR],
+            hubs: vec![SERVER],
+            ..JoinView::default()
+        };
+        for seed in [SIBLING, NEIGHBOUR] {
+            view.seeds = vec![seed];
+            assert_eq!(TableSources(vec![(seed, 0)]).uncertainty(ME, &view), UNCERTAINTY_MAX);
+        }
+        view.outside.push(SERVER);
+        view.servers.push(SERVER);
+        assert_eq!(TableSources(vec![(NEIGHBOUR, 0)]).uncertainty(ME, &view), UNCERTAINTY_MAX);
+        assert_eq!(TableSources(vec![(SERVER, 0)]).uncertainty(ME, &view), 0);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use macula_discovery::{
     Anchor, AnchorStatus, CutOff, Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin,
     TargetStatus,
 };
-use macula_membership::{Event, EventReceiver, Membership, MembershipError};
+use macula_membership::{Event, EventReceiver, Member, Membership, MembershipError};
 use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
 use macula_pubsub::Scope;
@@ -105,20 +105,25 @@ impl Discovery {
     fn join_view(&self) -> JoinView {
         let core = self.core();
         let me = core.transport.local().id;
+        let is_server = |member: &Member| {
+            member.network().is_some_and(|it| it.reachability == Reachability::Public && it.site.is_none())
+        };
         let mut view = JoinView::default();
         view.seeds = self.joiner.seed_nodes();
         view.has_silent_seed = self.joiner.has_silent_seed();
         for member in core.membership.members().iter() {
-            if member.network().is_some_and(|it| it.reachability == Reachability::Public && it.site.is_none())
-            {
+            if is_server(member) {
                 view.servers.push(member.id());
             }
+            view.sites.extend(super::scope::ScopeTag::of(member).map(|_| member.id()));
             if core.scope.as_ref().is_some_and(|scope| scope.is_claimed_by(member)) {
                 view.inside.push(member.id());
             } else {
                 view.outside.push(member.id());
             }
         }
+        view.hubs = core.peer_view.trust_store.key_holders();
+        view.hubs.extend(core.membership.gone_members().iter().filter(|it| is_server(it)).map(Member::id));
         // A server whose seed was never installed would otherwise keep all its sites waiting.
         let has_seeds = view.has_silent_seed || !view.seeds.is_empty();
         let is_server = view.servers.contains(&me) || view.seeds.contains(&me) || !has_seeds;
