@@ -112,7 +112,7 @@ impl Shared {
         self.scope.as_ref().is_none_or(|scope| scope.may_enter(realm, topic))
     }
 
-    fn scope_store(&self, realm: &Realm, topic: &Name) -> Option<&Realm> {
+    pub(super) fn scope_store(&self, realm: &Realm, topic: &Name) -> Option<&Realm> {
         self.scope.as_ref().filter(|scope| scope.contains(realm, topic.as_str())).map(|it| it.store_realm())
     }
 

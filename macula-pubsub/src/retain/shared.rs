@@ -105,9 +105,10 @@ impl<T: Transport, D: Directory> Retainer<T, D> {
         }
         let may_clear = self.core.check(realm, Action::Publish(topic)).is_ok();
         let is_found = last_value(claims.iter()).is_some();
-        let may_exist = is_found || is_cut_off;
-        // A new or restored node of a scope may have yet to get the value from another member.
-        let is_scoped = shared.store_of(realm, topic) != realm;
+        // An earlier tombstone may not be on the disk yet.
+        let may_exist = is_found || is_cut_off || !claims.is_empty() && !context.defers_sync;
+        // Only an absent node of the topic's scope may have the value.
+        let is_scoped = shared.scope_store(realm, topic).is_some() || shared.values.is_scoped(topic);
         if !(may_exist || is_scoped) || !may_clear {
             return Ok(false);
         }

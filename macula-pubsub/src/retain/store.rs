@@ -71,6 +71,11 @@ pub trait LastValues: Send + Sync + 'static {
         self.keep(realm, topic, value)
     }
 
+    /// Returns whether a topic belongs to the scope of any known node.
+    fn is_scoped(&self, _topic: &Name) -> bool {
+        false
+    }
+
     /// Returns whether the store takes this node's values without signatures, and [adds](crate::StoredValueSigner::sign) them
     /// before the values leave the node.
     fn signs_values(&self) -> bool {

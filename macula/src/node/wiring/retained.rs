@@ -121,6 +121,10 @@ impl LastValues for RetainedValues {
         })
     }
 
+    fn is_scoped(&self, topic: &Name) -> bool {
+        self.signatures.is_scoped(topic)
+    }
+
     fn signs_values(&self) -> bool {
         true
     }
