@@ -11,6 +11,9 @@ use crate::deployment::history::{
 /// Longest time from a PUBLISH to its delivery in the same site. It is less than one trip over a slow uplink.
 const DELIVERY_TIME_MAX: Duration = Duration::from_millis(250);
 
+/// Time after which a gateway checks that a client's announcement has replaced its will.
+const WILL_CHECK_DELAY: Range<Duration> = Duration::from_secs(55)..Duration::from_secs(70);
+
 /// Longest time until an acknowledgement. It is less than a round trip over a slow uplink.
 const RESPONSE_TIME_MAX: Duration = Duration::from_millis(550);
 
@@ -43,6 +46,10 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
                 true => {
                     findings.excuse("a subscriber that has missed a message (MQTT.md, Queues and losses)");
                 }
+                false if has_misdated_will(history, client, start..end) => {
+                    findings
+                        .excuse("a will that a wrong clock has kept as the retained value (MQTT.md, Wills and takeover)");
+                }
                 false => findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}")),
             }
         }
@@ -59,6 +66,17 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
             }
         }
     }
+}
+
+/// Returns whether a client with a will has connected while the two gateways of its site were meeting again, and was
+/// disconnected a minute later. One of them must have had a wrong clock at the time.
+fn has_misdated_will(history: &History, client: &ClientRecord, connection: Range<Duration>) -> bool {
+    let Range { start, end } = connection;
+    let mut hosts = [client.host].into_iter().chain(history.partner(client.host));
+    client.role == Role::Sensor
+        && WILL_CHECK_DELAY.contains(&end.saturating_sub(start))
+        && history.is_apart_from_partner(client.host, start)
+        && hosts.any(|host| history.had(host, start..start, |it| it == Condition::WrongClock))
 }
 
 /// Returns whether a subscriber's gateway has reported a gap that a restore explains.
