@@ -26,4 +26,12 @@ pub trait ScopeBoundary: Send + Sync + 'static {
 
     /// Returns a value as signed by this node at the time `at`, with its expiry moved by `shift_ms`.
     fn reissue(&self, name: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes>;
+
+    /// Records for later runs whether this node's value has yet to be compared with that of the replicas.
+    fn set_uncompared(&self, _name: &Name, _is_uncompared: bool) {}
+
+    /// Returns the names for which [`set_uncompared`](Self::set_uncompared) has last recorded `true`.
+    fn uncompared(&self) -> Vec<Name> {
+        Vec::new()
+    }
 }

@@ -39,9 +39,11 @@ impl<T: Transport> SharedState<T> {
     /// [`with_proofs`](Self::with_proofs) and before [`run`](Self::run).
     pub fn with_scope(&self, boundary: Arc<dyn ScopeBoundary>) {
         let patterns = boundary.patterns();
+        let mut own_writes = OwnWrites::default();
+        own_writes.inherited.extend(boundary.uncompared().iter().map(sealed_id));
         let _ = self.inner.scope.set(ScopeLink {
             boundary,
-            own_writes: Mutex::default(),
+            own_writes: Mutex::new(own_writes),
             reviewed: Mutex::default(),
         });
         if let Some(sides) = self.sides().filter(|_| !patterns.is_empty()) {
@@ -109,6 +111,11 @@ impl<T: Transport> SharedState<T> {
             peers.flush();
             self.inner.to_send.notify_one();
         }
+    }
+
+    /// Returns whether this node has received the replicas' values for its scope in this run.
+    pub fn has_scope_values(&self) -> bool {
+        self.sides().is_some_and(|sides| sides.link.own_writes.lock().has_had_answer)
     }
 
     /// Returns whether this node has all the values that it watches.

@@ -22,6 +22,8 @@ pub(crate) struct ScopeLink {
 #[derive(Default)]
 pub(crate) struct OwnWrites {
     pub(crate) writes: BTreeMap<ObjectId, OwnWrite>,
+    /// The registers whose blind writes are from earlier runs.
+    pub(crate) inherited: std::collections::BTreeSet<ObjectId>,
     pub(crate) has_had_answer: bool,
     /// Number of consecutive ticks at which this node had the values of the replicas.
     pub(crate) answered_ticks: u32,
@@ -46,6 +48,6 @@ pub(crate) struct OwnWrite {
 
 impl OwnWrites {
     pub(crate) fn is_blind(&self, id: &ObjectId) -> bool {
-        self.writes.get(id).is_some_and(|write| write.is_blind)
+        self.writes.get(id).is_some_and(|write| write.is_blind) || self.inherited.contains(id)
     }
 }

@@ -293,3 +293,16 @@ async fn an_early_write_outranks_the_older_value_of_a_member_whose_clock_was_ahe
         assert!(site.read(name).starts_with("new"), "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn blind_write_of_an_earlier_run_wins_over_a_value_that_only_the_server_has_kept() {
+    let [server, site] = Node::pair(-HOUR_MS);
+    let name = "van.door".parse().unwrap();
+    let lost = Written { at: server.running.node.time(), by: site.host.id, number: 1, until: None };
+    server.running.node.seal(server.realm(), &name, encode(lost, "old!"), lost).await.unwrap();
+    site.write("van.door", "new", None).await;
+    *site.running.node.sides().unwrap().link.own_writes.lock() =
+        OwnWrites { inherited: [sealed_id(&name)].into(), ..Default::default() };
+    site.go_online().await;
+    assert_eq!([server.read("van.door"), site.read("van.door")], ["new!"; 2]);
+}

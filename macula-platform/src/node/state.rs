@@ -45,6 +45,7 @@ impl SharedState {
         is_lagging(realm: &Realm) -> bool;
         is_sealed_ahead(at: UnixMillis) -> bool;
         has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
+        has_scope_values() -> bool;
         lost(node: &NodeId) -> ();
         memory_bytes(realm: &Realm, name: &Name) -> usize;
         metrics() -> &StateMetrics;

@@ -1,4 +1,4 @@
-//! Corrects the times in the values that a node of a scope has written in this run.
+//! Corrects the times in the values that a node of a scope has written.
 //!
 //! A write is *blind* if it precedes the first answer of the replicas. The node may then have a wrong clock, and a new
 //! or restored disk, so that the write could lose to an older value. It is dated again once the answer is there.
@@ -63,6 +63,10 @@ impl<T: Transport> SharedState<T> {
         let steps_ms = self.inner.time.lock().steps_ms();
         let write = OwnWrite { register: register.clone(), is_shared, is_early, is_blind, at, steps_ms };
         own.has_blind |= is_blind || is_early;
+        own.inherited.remove(id);
+        if is_blind && !is_shared {
+            sides.boundary().set_uncompared(&id.name, true);
+        }
         if write.may_need_dating() {
             own.writes.insert(id.clone(), write);
         } else {
@@ -85,6 +89,9 @@ impl<T: Transport> SharedState<T> {
         own.answered_ticks = if is_answered { own.answered_ticks.saturating_add(1) } else { 0 };
         own.has_had_answer |= is_answered && is_watching || own.answered_ticks >= TICKS_AS_REPLICA;
         own.ticks += 1;
+        if is_answered && own.has_had_answer {
+            self.date_inherited(sides, own);
+        }
         let may_see = is_answered || own.ticks < TICKS_TO_MEET_MEMBERS;
         if !(has_stepped || own.has_blind && may_see || own.ticks.is_multiple_of(TICKS_PER_SWEEP)) {
             return;
@@ -94,12 +101,32 @@ impl<T: Transport> SharedState<T> {
             let is_answered = is_answered && !sides.mesh.replica.lock().follows.unanswered().contains(&id);
             let is_current = self.date(sides, &id, &mut write, steps_ms, is_answered);
             let sees = write.is_blind && is_answered && own.has_had_answer;
+            if sees || !is_current {
+                sides.boundary().set_uncompared(&id.name, false);
+            }
             write.is_blind &= !sees;
             write.is_early &= !sees && !own.knows_members(sides, &id);
             if is_current && write.may_need_dating() {
                 own.has_blind |= write.is_blind || write.is_early;
                 own.writes.insert(id.clone(), write);
             }
+            self.join_sides(sides, own, &id);
+        }
+    }
+
+    /// Dates the blind writes of earlier runs after any value of this node that only the replicas have kept.
+    fn date_inherited(&self, sides: Sides<'_>, own: &mut OwnWrites) {
+        for id in std::mem::take(&mut own.inherited) {
+            if sides.mesh.replica.lock().follows.unanswered().contains(&id) {
+                own.inherited.insert(id);
+                continue;
+            }
+            let current = sides.scope.register(&id);
+            let rival = sides.mesh.register(&id);
+            if rival.stamp() > current.stamp() && rival.stamp().author() == current.stamp().author() {
+                self.reissue(sides, sides.scope, &id, &current, rival.next_time(), 0);
+            }
+            sides.boundary().set_uncompared(&id.name, false);
             self.join_sides(sides, own, &id);
         }
     }

@@ -171,9 +171,15 @@ impl ScopeMember {
     }
 
     pub(crate) async fn run(self: Arc<Self>, discovery: Arc<Discovery>, stop: CancellationToken) {
-        let work =
-            async { tokio::join!(self.follow_members(discovery.core()), self.finish_migration(&discovery)) };
+        let work = async {
+            tokio::join!(
+                self.follow_members(discovery.core()),
+                self.finish_migration(&discovery),
+                self.file.save_changes()
+            )
+        };
         stop.run_until_cancelled(work).await;
+        self.file.save().await;
     }
 
     /// Keeps the members up to date, and follows the live ones. Never returns.

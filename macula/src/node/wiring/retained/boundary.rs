@@ -111,6 +111,14 @@ impl ScopeBoundary for ValueBoundary {
             && (!self.is_imported(topic) || self.is_of_scope(value))
     }
 
+    fn set_uncompared(&self, topic: &Name, is_uncompared: bool) {
+        self.member.file.set_uncompared(topic, is_uncompared);
+    }
+
+    fn uncompared(&self) -> Vec<Name> {
+        self.member.file.uncompared()
+    }
+
     fn reissue(&self, topic: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
         self.signer.reissue(self.realm(), topic, value, at, shift_ms)
     }

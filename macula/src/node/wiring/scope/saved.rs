@@ -15,10 +15,18 @@ use crate::data_dir::DataDir;
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Maximum number of uncompared topics, which keeps the file within its size.
+#[cfg(feature = "coordination")]
+const UNCOMPARED_MAX: usize = 2_000;
+
+/// Time for which changes of those topics are collected. Most starts reach the server sooner, and so write nothing.
+const SAVE_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
+
 pub(crate) struct ScopeFile {
     path: Option<PathBuf>,
     current: Mutex<Content>,
     written: tokio::sync::Mutex<Content>,
+    changed: tokio::sync::Notify,
 }
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -34,6 +42,9 @@ struct Content {
     former_prefix: String,
     /// `None` while the values from before the scope remain to be copied.
     layout: Option<Layout>,
+    /// The topics that this node has retained without knowing the server's clock and values.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    uncompared: BTreeSet<String>,
 }
 
 /// The settings that determine where retained values are stored.
@@ -76,7 +87,7 @@ impl ScopeFile {
         if !data.is_some_and(|data| data.state_file().exists()) {
             current.layout = Some(Layout::of(scope));
         }
-        Self { path, current: Mutex::new(current), written: written.into() }
+        Self { path, current: Mutex::new(current), written: written.into(), changed: Default::default() }
     }
 
     /// Returns whether the node has stored values under a scope's prefix, and has not moved all of them to the mesh.
@@ -111,6 +122,37 @@ impl ScopeFile {
 
     pub(crate) fn add_known_member(&self, id: &NodeId) {
         self.current.lock().known_members.insert(id.to_string());
+    }
+
+    #[cfg(feature = "coordination")]
+    pub(crate) fn uncompared(&self) -> Vec<Name> {
+        self.current.lock().uncompared.iter().filter_map(|topic| topic.parse().ok()).collect()
+    }
+
+    #[cfg(feature = "coordination")]
+    pub(crate) fn set_uncompared(&self, topic: &Name, is_uncompared: bool) {
+        let topics = &mut self.current.lock().uncompared;
+        let has_changed = match is_uncompared {
+            true => topics.len() < UNCOMPARED_MAX && topics.insert(topic.to_string()),
+            false => topics.remove(topic.as_str()),
+        };
+        if has_changed {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Keeps the values of a restored node from overruling those that it has published since its backup.
+    pub(crate) fn forget_uncompared(&self) {
+        self.current.lock().uncompared.clear();
+    }
+
+    /// Saves the uncompared topics when they change. Never returns.
+    pub(super) async fn save_changes(&self) {
+        loop {
+            self.changed.notified().await;
+            tokio::time::sleep(SAVE_DELAY).await;
+            self.save().await;
+        }
     }
 
     pub(super) fn layout(&self) -> Option<Layout> {
