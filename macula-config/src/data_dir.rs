@@ -15,6 +15,9 @@
 //!  ├── scope.json             the nodes of the scope, and the rules that its retained values follow
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
+//!  ├── fleet.json             the applied fleet file, at a server
+//!  ├── fleet-sites.json       the version of it that each site last had
+//!  ├── assignment.json        a site's part of that file
 //!  ├── port                   the last port used, if none is configured
 //!  ├── saved-config.json      values saved with `config set --save`, and their trials
 //!  ├── *.copy                 copies of that file, `notices` and `policy.deployed`, for their repair
@@ -51,6 +54,7 @@
 //!  $TMPDIR/macula/run/NAME.sock          used instead if there is no home directory
 //! ```
 
+mod reset;
 mod transient;
 
 use std::ffi::OsString;

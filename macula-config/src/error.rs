@@ -129,6 +129,14 @@ pub enum ConfigError {
         "the service `{0}` can only be added at the site itself, unless the site sets `forward.remote_additions`"
     )]
     ServiceAddition(String),
+    /// A fleet file has the wrong structure.
+    #[error("{origin}: {fault}")]
+    Fleet {
+        /// The location of the error.
+        origin: Origin,
+        /// A description of the error and how to fix it.
+        fault: String,
+    },
 }
 
 fn did_you_mean(hint: &Option<String>) -> String {

@@ -43,6 +43,7 @@ pub mod data_dir;
 mod deprecated;
 mod disclosure;
 mod error;
+pub mod fleet;
 mod gateway;
 mod guard;
 mod hint;
@@ -59,14 +60,14 @@ pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use ineffective::IneffectiveSetting;
 pub use schema::field::{
-    Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NodeIdSetting,
-    RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,
+    Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NameSource,
+    NodeIdSetting, RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,
 };
 pub use schema::key::{Change, Key};
 pub use schema::reference::reference_page;
 pub use schema::{
-    AdminSection, BootstrapSection, DurableSection, ForwardSection, GatewaySection, KEYS, LogSection,
-    MembershipSection, NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection,
+    AdminSection, BootstrapSection, DurableSection, FleetSection, ForwardSection, GatewaySection, KEYS,
+    LogSection, MembershipSection, NodeSection, PlatformSection, PluginsSection, PubsubSection, QuicSection,
     RelaySection, RoutingSection, RpcSection, ScopeSection, Sections, SecuritySection, StateSection,
     SupervisionSection, TunnelSection,
 };

@@ -19,8 +19,8 @@ use macula_transport::sys::DiskBytes;
 use macula_trust::Ticket;
 
 use self::field::{
-    Anonymous, ClockSetting, Field, ForwardedHeader, GroupTiming, LogFormat, NodeIdSetting, RemoteAdmin,
-    RoutingStrategy, TopicSpelling, WhenFull,
+    Anonymous, ClockSetting, Field, ForwardedHeader, GroupTiming, LogFormat, NameSource, NodeIdSetting,
+    RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,
 };
 use self::key::{Change, Key};
 use crate::value::ip_range::IpRange;
@@ -510,6 +510,11 @@ schema! {
         /// node obtains a certificate from the node that issued the ticket, and then uses the ticket's
         /// addresses as seeds. See docs/MESH.md.
         ticket: Option<Ticket> = Kind::Text(rule::TICKET), None, Change::Restart("it is used when the node starts");
+
+        /// Whether a node without a certificate starts at once, and presents its `ticket` until it gets one. It then
+        /// restarts. Meanwhile, it talks to no other node, keeps its exported messages, and serves its clients without the
+        /// mesh's policy. Otherwise the start fails after 30 s.
+        enrol_in_background: bool = Kind::Flag, Some("false"), STARTUP;
     }
 
     /// Tunnels over TCP, for nodes whose network blocks UDP. See docs/NETWORKS.md.
@@ -745,8 +750,12 @@ schema! {
         enabled: bool = Kind::Flag, Some("false"), STARTUP;
 
         /// Name of the scope. If unset, it is the name that `invite --scope` has put into the node's
-        /// certificate, or else `node.name`.
+        /// certificate, or else it comes from `name_from`.
         name: Option<String> = Kind::Text(rule::NODE_NAME), None, STARTUP;
+
+        /// Source of the name until the node's certificate has one: `node.name`, the first label of the host name, or the
+        /// board's serial number. The last two need Linux, and are converted to lower case.
+        name_from: NameSource = Kind::Choice(NameSource::WORDS), Some("node"), STARTUP;
 
         /// Topic under which the mesh knows all scopes. With the default, the topic `door` of the scope `van` is
         /// `sites/van/door`.
@@ -761,6 +770,19 @@ schema! {
         /// Filters for the topics and procedures that belong to the whole mesh, and get no prefix. They take
         /// precedence over `export` and `import`.
         shared: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
+    }
+
+    /// The messages by which a server follows its sites. See docs/PROVISIONING.md.
+    fleet: FleetSection {
+        /// Whether the node publishes its administrative changes on `sites/NAME/$fleet/audit`, and the changes of its
+        /// health on `sites/NAME/$fleet/health`. A scope exports both.
+        report: bool = Kind::Flag, Some("false"), STARTUP;
+
+        /// Whether the node follows the health of the other sites, and its gateway has a topic `$SYS/sites/NAME` for each.
+        monitor: bool = Kind::Flag, Some("false"), STARTUP;
+
+        /// Time for which a site must be silent before its topic says `offline`.
+        offline_after: Duration = duration(secs(1), secs(30 * 86_400)), Some("2m"), Change::Live;
     }
 }
 

@@ -4,7 +4,7 @@ use macula_pubsub::{Scope, ScopeRules};
 
 use crate::check::invalid;
 use crate::value::filter;
-use crate::{Config, ConfigError};
+use crate::{Config, ConfigError, NameSource, sys};
 
 impl Config {
     /// Returns the node's scope, if it has one. `certified` is the name of the scope in the node's certificate.
@@ -16,9 +16,13 @@ impl Config {
         if !section.enabled {
             return Ok(None);
         }
-        // Many nodes have the default name, and must not end up in one scope.
-        let node_name = Some(self.node.name.as_str()).filter(|name| *name != Self::default().node.name);
-        let Some(name) = section.name.as_deref().or(certified).or(node_name) else {
+        let derived = self.derived_scope_name();
+        let Some(name) = section.name.as_deref().or(certified).or(derived.as_deref()) else {
+            if section.name_from != NameSource::Node {
+                let rule =
+                    "this machine has none that is readable and has at most 32 characters: set `scope.name`";
+                return Err(invalid(self, "scope.name_from", &rule));
+            }
             let rule = "a scope needs a name: set `scope.name` or `node.name`, or join with a ticket from \
                         `macula_ctl invite --scope NAME`";
             return Err(invalid(self, "scope.enabled", &rule));
@@ -32,6 +36,7 @@ impl Config {
             |filters: &[String]| filters.iter().filter_map(|it| filter::pattern(it).ok()).collect();
         let mut rules = ScopeRules::default();
         rules.export = patterns(&section.export);
+        rules.export.extend(filter::pattern("$fleet/#").ok().filter(|_| self.fleet.report));
         rules.import = patterns(&section.import);
         rules.shared = patterns(&section.shared);
         let root = filter::topic(&section.prefix).map_err(|rule| invalid(self, "scope.prefix", &rule))?;
@@ -44,6 +49,36 @@ impl Config {
         }
         Ok(Some(scope))
     }
+
+    /// Returns the name that the node reports with a ticket, which a fleet ticket makes its scope.
+    pub fn enrolment_name(&self) -> String {
+        let derived = self.derived_scope_name();
+        let is_node_name = self.scope.name_from == NameSource::Node && derived.is_some();
+        self.scope
+            .name
+            .clone()
+            .filter(|_| !is_node_name)
+            .or(derived)
+            .unwrap_or_else(|| self.node.name.clone())
+    }
+
+    fn derived_scope_name(&self) -> Option<String> {
+        let files = match self.scope.name_from {
+            // Many nodes have the default name, and must not end up in one scope.
+            NameSource::Node => {
+                return Some(self.node.name.clone()).filter(|name| *name != Self::default().node.name);
+            }
+            NameSource::Hostname => sys::HOST_NAME_FILES,
+            NameSource::Serial => sys::SERIAL_FILES,
+        };
+        files.iter().find_map(|file| machine_name(&std::fs::read_to_string(file).ok()?))
+    }
+}
+
+/// Converts a host name or a serial number to the name of a scope.
+fn machine_name(text: &str) -> Option<String> {
+    let name = text.split('.').next()?.trim_end_matches(['\0', '\n']).to_ascii_lowercase();
+    macula_membership::names::check_name(&name).ok().map(|()| name)
 }
 
 #[cfg(test)]
@@ -54,6 +89,13 @@ mod tests {
         let config = RawConfig::new().text("site.toml", &format!("scope.enabled = true\n{settings}")).build();
         let scope = config.map_err(|errors| errors.to_string())?.build_scope(certified);
         Ok(scope.map_err(|error| error.to_string())?.unwrap().prefix().to_string())
+    }
+
+    #[test]
+    fn a_machine_is_named_by_its_first_label_or_not_at_all() {
+        assert_eq!(super::machine_name("Van-7.example.org\n").as_deref(), Some("van-7"));
+        assert_eq!(super::machine_name("10000000A3f9\0").as_deref(), Some("10000000a3f9"));
+        assert_eq!(super::machine_name("To Be Filled By O.E.M.\n"), None);
     }
 
     #[test]

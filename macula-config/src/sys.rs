@@ -26,6 +26,16 @@ pub(crate) const NO_HOME: &str = if cfg!(windows) {
 pub(crate) const SUN_PATH_BYTES: usize =
     if cfg!(any(target_os = "linux", target_os = "android", windows)) { 108 } else { 104 };
 
+/// The file that has the host name on Linux.
+pub(crate) const HOST_NAME_FILES: &[&str] = &["/proc/sys/kernel/hostname"];
+
+/// The files that may have the board's serial number on Linux, in order of precedence.
+pub(crate) const SERIAL_FILES: &[&str] = &[
+    "/sys/firmware/devicetree/base/serial-number",
+    "/sys/devices/soc0/serial_number",
+    "/sys/class/dmi/id/product_serial",
+];
+
 /// An exclusive lock on a file that other processes can still read.
 ///
 /// The operating system releases the lock when the file is closed, even if the process is killed.

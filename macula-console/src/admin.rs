@@ -145,6 +145,7 @@ impl Admin {
         let following = shared.clone();
         let followed = closed.clone();
         tokio::spawn(boxed(async move { following.http_server.watch_config(&following, followed).await }));
+        tokio::spawn(boxed(closed.clone().run_until_cancelled_owned(shared.rollout.clone().run())));
         let mut listening = SocketListener::new(listener, file.0.clone());
         let connections = TaskTracker::new();
         remote::serve(&shared, &connections);

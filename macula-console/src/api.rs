@@ -24,6 +24,7 @@ mod deprecated;
 mod discovery;
 mod durable;
 mod events;
+mod fleet;
 pub mod forwarded;
 mod groups;
 mod health;
@@ -59,6 +60,8 @@ pub use durable::{
     DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
+pub(crate) use fleet::{Assignment, AssignmentStatus};
+pub use fleet::{Fleet, FleetInvite, SettingsState, WaitingBoard};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
     InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,

@@ -165,6 +165,10 @@ pub(crate) async fn invite(request: Request, Body(params): Body<api::Invite>) ->
     if params.authority {
         invite = invite.authority();
     }
+    issue(&request, invite).await
+}
+
+pub(crate) async fn issue(request: &Request, invite: Invite) -> Document<api::IssuedTicket> {
     let ticket = request.node.operator().mesh().invite(invite).await?;
     let id = ticket.id().to_string();
     let addrs = texts(&ticket.issuer().addrs);

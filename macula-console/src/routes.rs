@@ -27,10 +27,11 @@ use crate::id_table::IdTable;
 use crate::listener::restrict_reserve;
 use crate::live::{self, Sources};
 use crate::request::Request;
+use crate::rollout::Rollout;
 use crate::serve::{self, Server};
 use crate::{
-    authz, clients, config, durable, events, groups, health, members, mesh, mesh_clients, messages, node,
-    openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
+    assignment, authz, clients, config, durable, events, fleet, groups, health, members, mesh, mesh_clients,
+    messages, node, openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -54,6 +55,9 @@ pub(crate) struct Shared {
     /// Sources of the web console's live views.
     pub(crate) sources: Sources,
     pub(crate) http_server: HttpServer,
+    pub(crate) rollout: Arc<Rollout>,
+    /// Locked while this node's part of the fleet file is read or changed.
+    pub(crate) assigning: tokio::sync::Mutex<()>,
 }
 
 impl Shared {
@@ -69,6 +73,8 @@ impl Shared {
             calls,
             sources,
             http_server: HttpServer::new(node),
+            rollout: Rollout::open(node),
+            assigning: Default::default(),
         })
     }
 }
@@ -83,6 +89,7 @@ pub(crate) fn sections() -> Vec<Section> {
         Section { name: "node", routes: node_routes() },
         Section { name: "configuration", routes: configuration_routes() },
         Section { name: "members", routes: members_routes() },
+        Section { name: "fleet", routes: fleet_routes() },
         Section { name: "directory", routes: directory_routes() },
         Section { name: "messages", routes: messages_routes() },
         Section { name: "durable", routes: durable_routes() },
@@ -166,6 +173,30 @@ fn members_routes() -> Vec<Route> {
         delete("/v1/seeds", OPERATOR, node::seed_remove, "Removes a seed."),
         post("/v1/join", OPERATOR, node::join, "Joins the mesh of another node."),
         post("/v1/leave", LOCAL, node::leave, "Leaves the mesh."),
+    ]
+}
+
+fn fleet_routes() -> Vec<Route> {
+    vec![
+        get("/v1/fleet", LOCAL, fleet::file, "Returns the applied fleet file."),
+        put("/v1/fleet", OPERATOR, fleet::apply, "Applies a fleet file to all sites."),
+        post(
+            "/v1/fleet/tickets",
+            LOCAL,
+            fleet::invite,
+            "Creates a ticket that gives each board its own scope.",
+        ),
+        get("/v1/fleet/boards", VIEWER, fleet::waiting, "Lists the boards that wait for a decision."),
+        put("/v1/fleet/approvals/{name}", OPERATOR, fleet::approve, "Approves a board, given by name or id."),
+        put("/v1/fleet/replacements/{name}", OPERATOR, fleet::replace, "Lets a new board replace a site's."),
+        delete("/v1/fleet/replacements/{name}", OPERATOR, fleet::keep, "Cancels the replacement of a board."),
+        get(
+            "/v1/assignment",
+            OPERATOR_READ,
+            assignment::status,
+            "Returns whether this site has its settings.",
+        ),
+        put("/v1/assignment", OPERATOR, assignment::apply, "Gives this site its part of the fleet file."),
     ]
 }
 

@@ -28,7 +28,18 @@ pub(crate) async fn list(
 ) -> Document<Vec<api::Site>> {
     let operator = request.node.operator();
     let sites = if cached { operator.known_sites() } else { operator.sites().await? };
-    json(sites.into_iter().map(|site| to_api(&request.node, site)).collect())
+    let convert = |site: Site| {
+        let (settings, problem) = request.shared.rollout.state_of(&request.node, site.id).unzip();
+        let last_message_ms =
+            site.report.as_ref().and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?));
+        api::Site {
+            last_message_ms,
+            settings,
+            settings_problem: problem.flatten(),
+            ..to_api(&request.node, site)
+        }
+    };
+    json(sites.into_iter().map(convert).collect())
 }
 
 /// Lists absent sites too, so that Prometheus reports them as down.
@@ -145,6 +156,10 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         clients: report.map(|report| report.clients),
         lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
+        scope: node.operator().mesh().scope_of(&site.id),
+        last_message_ms: None,
+        settings: None,
+        settings_problem: None,
         error: site.query_error.map(|error| error.to_string()),
     }
 }

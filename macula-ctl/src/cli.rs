@@ -9,6 +9,7 @@ mod discovery;
 #[cfg(test)]
 mod docs_test;
 mod durable;
+mod fleet;
 mod groups;
 mod health;
 mod help;
@@ -46,6 +47,7 @@ pub(crate) use backup::{Backup, Restore};
 pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
+pub(crate) use fleet::{FleetApply, FleetCommand, FleetImage, FleetInit};
 pub(crate) use groups::{
     ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, LogHistory, MemberArgs, Named, RaftCommand,
 };
@@ -167,6 +169,7 @@ impl Command {
             Self::Authz(AuthzCommand::Deploy { .. } | AuthzCommand::Withdraw) => {
                 "this command reaches all sites"
             }
+            Self::Fleet(_) => "run it at the server, or at the board for `reset`",
             Self::Forward(_) => "the first argument of `forward` is the site",
             Self::Sites(SitesArgs {
                 command: Some(SitesCommand::Run(_) | SitesCommand::Export(_)), ..
@@ -259,6 +262,9 @@ pub(crate) enum Command {
     /// Live sites are asked for their health, backlog and failing plugins. BACKLOG HERE counts the messages that wait
     /// on this node for the site, and BACKLOG THERE those that wait on the site for other nodes.
     Sites(SitesArgs),
+    /// Set up many sites from one image and one file
+    #[command(subcommand)]
+    Fleet(FleetCommand),
     /// Connect to a TCP service of a site, such as its SSH server
     ///
     /// The site lists its services in `forward.services`. The mesh must be closed, and the local node must be an operator

@@ -14,6 +14,7 @@ pub(crate) mod config;
 pub(crate) mod dev;
 pub(crate) mod durable;
 pub(crate) mod events;
+pub(crate) mod fleet;
 pub(crate) mod forward;
 pub(crate) mod generate;
 mod group_lookup;

@@ -141,6 +141,7 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Retained(args) => retained::retained(&node().await?, &args).await,
         Command::Durable(command) => durable::durable(&node().await?, command).await,
         Command::Sites(args) => commands::sites::sites(&node().await?, args).await,
+        Command::Fleet(command) => commands::fleet::fleet(global, command).await,
         Command::Forward(args) => commands::forward::forward(&node().await?, &args).await,
         Command::Outbox(args) => durable::outbox(&node().await?, args).await,
         Command::Call(args) => calls::call(&node().await?, &args).await,

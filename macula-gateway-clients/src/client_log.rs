@@ -1,5 +1,7 @@
 //! Rate-limited log lines about clients that are refused or disconnected.
 
+mod denials;
+
 use std::collections::HashSet;
 use std::fmt::{self, Display};
 use std::hash::{BuildHasher as _, Hash};
@@ -10,6 +12,7 @@ use macula_proto::{Events, report};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub use self::denials::Denials;
 use crate::client::{Client, Clients};
 
 /// Period within which a line is not repeated.
@@ -23,6 +26,7 @@ const SHOWN_MAX: usize = 128;
 
 /// Reports problems with clients. Each kind has its own limit, so that a flood of one cannot hide the others.
 pub struct ClientLog {
+    pub denials: Denials,
     events: Events,
     refusals: Limiter,
     pages: Limiter,
@@ -50,6 +54,7 @@ impl ClientLog {
     pub fn new(events: Events) -> Self {
         Self {
             events,
+            denials: Denials::default(),
             refusals: Limiter::default(),
             pages: Limiter::default(),
             disconnects: Limiter::default(),

@@ -53,6 +53,8 @@ pub struct Hub {
     /// change.
     enforced: Mutex<Enforced>,
     pub started: Instant,
+    /// The number of messages from MQTT clients, and the time at which it was first seen.
+    last_message: Mutex<(u64, Option<Instant>)>,
     /// Cancelled when the gateway closes.
     pub stop: CancellationToken,
     /// The open tunnels, which last until the node has closed.
@@ -118,6 +120,7 @@ impl Hub {
             policy_changed: Notify::new(),
             enforced: Mutex::default(),
             started: Instant::now(),
+            last_message: Mutex::default(),
             stop,
             tunnels: TaskTracker::new(),
         });
@@ -136,6 +139,7 @@ impl Hub {
     /// Authenticates a client and registers its connection.
     pub async fn sign_in(&self, login: Login<'_>) -> Result<Arc<Client>, SignInError> {
         let client = self.admit(&login).await;
+        self.note_sign_in(&login, client.as_ref().err());
         match &client {
             // Every HTTP request signs in separately, so logging them would be too noisy.
             Ok(client) if client.protocol.is_per_request() => {}
@@ -163,6 +167,18 @@ impl Hub {
             }
         }
         client
+    }
+
+    fn note_sign_in(&self, login: &Login<'_>, error: Option<&SignInError>) {
+        use SignInError::{Certificate, PasswordNeeded, TooManyAttempts, Wrong};
+
+        let user = login.name.unwrap_or_default();
+        // Scanners try every public port.
+        let is_device = || !macula::network::is_global(login.peer.from) || self.users.get(user).is_some();
+        let is_refused = matches!(error, Some(Certificate(_) | PasswordNeeded | TooManyAttempts | Wrong));
+        if login.protocol == Protocol::Mqtt && (error.is_none() || is_refused && is_device()) {
+            self.client_log.denials.note_sign_in(login.peer.from, user, error.is_none());
+        }
     }
 
     async fn admit(&self, login: &Login<'_>) -> Result<Arc<Client>, SignInError> {
@@ -269,7 +285,9 @@ impl Hub {
             },
             // Changing the listener closes its connections.
             Authentication::OpenListener => true,
-            Authentication::Password(hashed) => self.users.get(user).is_some_and(|now| now == *hashed),
+            Authentication::Password(hashed) => {
+                self.users.get(user).is_some_and(|now| now.includes(hashed.digest()))
+            }
             Authentication::Certificate(chain) => self.users.authorities.still_trusts(chain),
         }
     }
@@ -282,12 +300,24 @@ impl Hub {
     /// Like [`refresh`](Self::refresh), except that it only reloads the files between [`defer`](Self::defer)
     /// and [`resume`](Self::resume).
     pub fn refresh_unless_deferred(&self) {
+        self.quiet_for();
         let mut enforced = self.enforced.lock();
         if enforced.deferrals > 0 {
             self.users.refresh();
         } else {
             self.enforce(&mut enforced);
         }
+    }
+
+    /// Returns the time since an MQTT client has last published. The periodic refresh samples it, so that messages need not
+    /// read the clock.
+    pub fn quiet_for(&self) -> Option<Duration> {
+        let received = self.metrics.traffic(Protocol::Mqtt).received.get();
+        let (count, seen_at) = &mut *self.last_message.lock();
+        if std::mem::replace(count, received) != received {
+            *seen_at = Some(Instant::now());
+        }
+        seen_at.map(|at| at.elapsed())
     }
 
     /// Marks the start of a configuration change that may still be undone.

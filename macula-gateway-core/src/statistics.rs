@@ -1,4 +1,4 @@
-//! Computes the values of the `$SYS/broker/…` topics on demand.
+//! Computes the values of the `$SYS/broker/…` and `$SYS/sites/…` topics on demand.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -98,9 +98,13 @@ impl Statistics {
                 values.push((format!("load/{name}/{minutes}min"), format!("{average:.2}")));
             }
         }
+        values.iter_mut().for_each(|(name, _)| name.insert_str(0, "broker/"));
+        for (site, status) in hub.node.operator().site_statuses() {
+            values.push((format!("sites/{site}"), status.as_str().into()));
+        }
         let sample: Sample = values
             .into_iter()
-            .filter_map(|(name, value)| Some((topics::name(&format!("$SYS/broker/{name}")).ok()?, value)))
+            .filter_map(|(name, value)| Some((topics::name(&format!("$SYS/{name}")).ok()?, value)))
             .collect();
         sampler.latest = Some((Instant::now(), sample.clone()));
         sample

@@ -117,7 +117,14 @@ impl GatewayHooks for GatewayControl {
             .chain(hub.sessions.inbox().warnings())
             .chain(hub.sessions.backlog_warnings())
             .chain(hub.sessions.host().storage_warning());
-        ports.troubles().into_iter().chain(of_users).chain(always).chain(of_limits).collect()
+        let mut troubles: Vec<_> =
+            ports.troubles().into_iter().chain(of_users).chain(always).chain(of_limits).collect();
+        troubles.extend(hub.client_log.denials.warnings(hub.node.operator().policy_generation()));
+        troubles
+    }
+
+    fn quiet_for(&self) -> Option<Duration> {
+        self.hub.upgrade()?.quiet_for()
     }
 
     fn failures(&self) -> Vec<(String, String)> {
@@ -177,7 +184,23 @@ impl GatewayHooks for GatewayControl {
         };
         let was_there = was_there.map_err(user_error)?;
         hub.refresh();
+        let user = name.escape_debug();
+        macula_proto::report!(
+            hub.events,
+            Info,
+            "user_changed",
+            "changed a user",
+            user = user,
+            is_removed = password.is_none()
+        );
         Ok(was_there)
+    }
+
+    fn set_user_hashes(&self, users: &[(String, String)]) -> Result<(), UserError> {
+        let hub = self.hub.upgrade().ok_or_else(|| UserError::Unavailable("the gateway is closed".into()))?;
+        Self::users_file(&hub)?.set_hashes(users).map_err(user_error)?;
+        hub.refresh();
+        Ok(())
     }
 
     fn hand_over(&self, within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {

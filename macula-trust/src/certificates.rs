@@ -18,6 +18,7 @@ mod refused;
 mod renewal;
 mod revocation;
 mod rotation;
+mod site_names;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -52,10 +53,11 @@ pub use self::copy_guard::{CopyGuard, Provenance};
 pub use self::enrolment::{enrol_guarded, enrol_with_retries};
 pub use self::files::MeshFiles;
 pub use self::invitations::{Invitation, USES_MAX, Use};
-pub use self::invite::Invite;
+pub use self::invite::{FleetTerms, Invite};
 pub use self::operations::check_mesh_name;
 pub use self::passphrase::{decrypt_backup, encrypt_backup, is_encrypted};
 pub use self::refused::Refused;
+pub use self::site_names::{BoardDecision, WaitingBoard};
 pub(crate) use crate::authority::holds_key;
 
 /// Interval between maintenance checks while the node has not enrolled. Enrolment triggers a check at once.

@@ -66,9 +66,9 @@ mod ticket;
 mod unsaved;
 
 pub use certificates::{
-    CertificateManager, CertificateSettings, CopyGuard, Invitation, Invite, KeyVersion, MeshFiles, NodeHooks,
-    NodeParts, Provenance, Refused, USES_MAX, Use, check_mesh_name, decrypt_backup, encrypt_backup,
-    enrol_guarded, enrol_with_retries, is_encrypted,
+    BoardDecision, CertificateManager, CertificateSettings, CopyGuard, FleetTerms, Invitation, Invite,
+    KeyVersion, MeshFiles, NodeHooks, NodeParts, Provenance, Refused, USES_MAX, Use, WaitingBoard,
+    check_mesh_name, decrypt_backup, encrypt_backup, enrol_guarded, enrol_with_retries, is_encrypted,
 };
 pub use credentials::{CertificateRefusal, CredentialFiles, CredentialPaths};
 pub use error::MeshError;

@@ -17,13 +17,13 @@ pub(crate) use ledger::ConfigLedger;
 pub use macula_config::check::Findings;
 pub use macula_config::{
     AdminSection, Anonymous, AuthMethods, BootstrapSection, Change, ClockSetting, Config, ConfigError,
-    ConfigErrors, DurableSection, Entry, ForwardSection, ForwardedHeader, GatewaySection, GroupTiming,
-    IneffectiveSetting, IpRange, IpRangeError, KEYS, Key, Kind, ListenerKind, ListenerSetting, LogFormat,
-    LogSection, MembershipSection, NodeIdSetting, NodeSection, Origin, PlatformSection, PluginsSection,
-    PubsubSection, QuicSection, Raw, RawConfig, RelaySection, RemoteAdmin, RoutingSection, RoutingStrategy,
-    RpcSection, Rule, ScopeSection, Sections, SecuritySection, ServiceSetting, StateSection,
-    SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection, Value, WhenFull, decoded,
-    expanded, first_line, redacted, reference_page,
+    ConfigErrors, DurableSection, Entry, FleetSection, ForwardSection, ForwardedHeader, GatewaySection,
+    GroupTiming, IneffectiveSetting, IpRange, IpRangeError, KEYS, Key, Kind, ListenerKind, ListenerSetting,
+    LogFormat, LogSection, MembershipSection, NameSource, NodeIdSetting, NodeSection, Origin,
+    PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig, RelaySection, RemoteAdmin,
+    RoutingSection, RoutingStrategy, RpcSection, Rule, ScopeSection, Sections, SecuritySection,
+    ServiceSetting, StateSection, SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection,
+    Value, WhenFull, decoded, expanded, first_line, fleet, redacted, reference_page,
 };
 pub use macula_discovery::AdvertisedAddr;
 pub use macula_transport::tls_files;

@@ -35,6 +35,11 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns the connected clients, and the disconnected ones that have a persistent session.
     fn clients(&self) -> Vec<ClientInfo>;
 
+    /// Returns the approximate time since an MQTT client has last published, if any has.
+    fn quiet_for(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns the links to other meshes.
     fn links(&self) -> Vec<MeshLink> {
         Vec::new()
@@ -99,6 +104,14 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// # Errors
     /// Returns a [`UserError`], and leaves the users unchanged.
     fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError>;
+
+    /// Changes several users at once. Each has one or two password hashes, separated by a space, or none to be removed.
+    ///
+    /// # Errors
+    /// Returns a [`UserError`], and leaves the users unchanged.
+    fn set_user_hashes(&self, _users: &[(String, String)]) -> Result<(), UserError> {
+        Err(UserError::Unavailable("this gateway accepts no password hashes".into()))
+    }
 
     /// Waits up to `within` until another gateway has the queued messages of each persistent session. Returns a name and
     /// the number of missing messages for each session of which that is not true.

@@ -10,9 +10,9 @@ mod offline;
 pub use macula_proto::UnixMillis;
 pub use macula_transport::{Claims, ClaimsError, subject_name, version_one_key};
 pub use macula_trust::{
-    Invitation, Invite, MeshError, Refused, Ticket, TicketTextError, USES_MAX, Use, decrypt_backup,
-    encrypt_backup, is_encrypted,
+    BoardDecision, FleetTerms, Invitation, Invite, MeshError, Refused, Ticket, TicketTextError, USES_MAX,
+    Use, WaitingBoard, decrypt_backup, encrypt_backup, is_encrypted,
 };
 
 pub use handle::{CertificateInfo, CertifiedNode, Mesh, MeshInfo};
-pub use offline::{create, import};
+pub use offline::{create, holds_key_in, import};

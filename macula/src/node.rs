@@ -6,6 +6,7 @@ pub(crate) mod clock;
 pub(crate) mod core;
 #[cfg(feature = "coordination")]
 mod handover;
+mod late_enrolment;
 pub(crate) mod lifetime;
 mod options;
 mod plugins;
@@ -142,6 +143,8 @@ pub(crate) struct Inner {
     pub(crate) certificates: Certificates,
     pub(crate) sites: Arc<SiteKeeper>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
+    /// The reason why a node that enrols in the background has yet to join its mesh.
+    pub(crate) enrolment_wait: Mutex<Option<String>>,
     pub(crate) admin: AdminSocket,
     pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,
     pub(crate) plugins: OnceLock<Arc<dyn PluginHost>>,
@@ -196,6 +199,9 @@ impl Node {
         node.answer_site_queries();
         node.offer_services();
         node.resume_trial();
+        node.enrol_in_background();
+        node.start_reporting();
+        node.start_monitoring();
         node
     }
 

@@ -6,7 +6,9 @@
 //! In a mesh without an authority nobody enrols, so a node is listed only while the membership remembers it.
 
 mod metrics;
+mod monitor;
 mod query;
+mod reporting;
 mod retire;
 
 use std::collections::BTreeMap;
@@ -21,7 +23,7 @@ use macula_transport::PeerPath;
 pub use self::query::SiteQueryError;
 pub use self::retire::Retirement;
 use crate::node::wiring::sites::roster::Entry;
-pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport};
+pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
 use crate::{Answer, Operator};
 
 /// A node in the list of sites, as far as this node knows it.

@@ -22,6 +22,13 @@ pub use objects::{Changes, Counter, Map, Register, Set, Values};
 /// Maximum time after startup for which opening an object waits for the node to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
+impl crate::Operator<'_> {
+    /// Returns whether this node has received the retained values that the servers hold for its scope, since it started.
+    pub fn has_scope_values(self) -> bool {
+        self.node.inner.groups.state.has_scope_values()
+    }
+}
+
 /// Shared state: values that every node may change at any time, even while it is cut off. Replicas that have
 /// received the same changes are equal.
 impl Node {

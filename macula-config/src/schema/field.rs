@@ -175,6 +175,19 @@ keyword_enum! {
 }
 
 keyword_enum! {
+    /// The value of `scope.name_from`.
+    #[non_exhaustive]
+    NameSource {
+        /// The key `node.name`.
+        Node = "node",
+        /// The machine's host name.
+        Hostname = "hostname",
+        /// The board's serial number.
+        Serial = "serial",
+    }
+}
+
+keyword_enum! {
     /// The value of `admin.remote`.
     #[non_exhaustive]
     RemoteAdmin {

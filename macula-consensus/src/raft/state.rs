@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt as _};
 use macula_proto::UnixMillis;
+use macula_proto::sort::CollectTree as _;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
@@ -374,7 +375,7 @@ pub(crate) fn leftovers<S: LogStore>(
     objects: &Objects,
 ) -> Result<Vec<Write>, StoreError> {
     let first_offsets: BTreeMap<u128, u64> =
-        objects.logs(None, usize::MAX).into_iter().map(|log| (number(log.id), log.first.0)).collect();
+        objects.logs(None, usize::MAX).into_iter().map(|log| (number(log.id), log.first.0)).collect_tree();
     let stored = store.logs(group)?;
     let below = |log: &u128| first_offsets.get(log).copied().unwrap_or(u64::MAX);
     Ok(stored.into_iter().map(|log| Write::LogTrim { log, below: below(&log) }).collect())

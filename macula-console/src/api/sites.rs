@@ -54,6 +54,14 @@ pub struct Site {
     pub reported_ms: Option<u64>,
     /// The reason why a live site has not answered this request.
     pub error: Option<String>,
+    /// Time of the last message of the site's MQTT clients in Unix milliseconds, as of its last answer. Absent in the live view.
+    pub last_message_ms: Option<u64>,
+    /// The scope in the site's certificate.
+    pub scope: Option<String>,
+    /// Whether the site's part of the fleet file is in force. Absent unless this node has one, and in the live view.
+    pub settings: Option<super::SettingsState>,
+    /// The reason why the site has refused or rolled back its part.
+    pub settings_problem: Option<String>,
 }
 
 /// The total size of several backlogs. A message counts once for each subscription that waits for it.

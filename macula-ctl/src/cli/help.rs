@@ -18,8 +18,8 @@ const GROUPS: [(&str, &[&str]); 9] = [
     (
         "Nodes and membership",
         &[
-            "nodes", "sites", "join", "leave", "seeds", "tags", "config", "restart", "backup", "restore",
-            "resume", "forward",
+            "nodes", "sites", "fleet", "join", "leave", "seeds", "tags", "config", "restart", "backup",
+            "restore", "resume", "forward",
         ],
     ),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),

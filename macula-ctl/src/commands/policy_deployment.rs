@@ -68,7 +68,7 @@ async fn preview(client: &Client, text: &str) -> Result<PolicyPreview, CliError>
 }
 
 /// Returns the text of a valid policy, and prints its warnings. Messages name the user's file, which the node cannot.
-fn read_checked(file: &Path) -> Result<String, CliError> {
+pub(super) fn read_checked(file: &Path) -> Result<String, CliError> {
     let invalid = |why: String| CliError::usage(why, "`macula_ctl authz check FILE` validates a policy");
     let (name, text) = if file == Path::new("-") {
         (Path::new("stdin"), text_of_stdin()?)

@@ -19,6 +19,12 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) async fn restart(client: &Client) -> Result<(), CliError> {
+    let warnings = restart_and_wait(client).await?;
+    output::done(&json!({ "restarted": true, "warnings": warnings }), "restarted")
+}
+
+/// Restarts the node, and prints and returns its warnings about saved values.
+pub(super) async fn restart_and_wait(client: &Client) -> Result<Vec<String>, CliError> {
     let process = client.listener().await.and_then(lasting_process).filter(|_| !client.is_remote());
     let Restarting { requested_ms, .. } = client.send(Method::POST, "/v1/restart", &Value::Null).await?;
     let progress = super::progress("restarting");
@@ -37,7 +43,7 @@ pub(crate) async fn restart(client: &Client) -> Result<(), CliError> {
     returned.unwrap_or_else(|_| Err(CliError::new(Kind::Unreachable, silent)))?;
     let warnings = config_warnings(client).await;
     warnings.iter().for_each(|warning| output::say(&format!("warning: {warning}")));
-    output::done(&json!({ "restarted": true, "warnings": warnings }), "restarted")
+    Ok(warnings)
 }
 
 /// Returns the node's reports of saved values that it has left out or rolled back.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
-use macula_console::api::{RetireSite, Site, SiteRetired};
+use macula_console::api::{RetireSite, SettingsState, Site, SiteRetired};
 
 use super::messages::query;
 use super::{ids, names};
@@ -68,7 +68,31 @@ fn notes(sites: &[Site]) -> Vec<String> {
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
         format!("no status from {named}{more}: {error}")
     });
-    [summary].into_iter().chain(unanswered).collect()
+    let mut notes: Vec<_> = [summary].into_iter().chain(unanswered).collect();
+    notes.extend(settings_problems(sites));
+    notes
+}
+
+/// Describes the first sites that have refused or rolled back their part of the fleet file.
+pub(super) fn settings_problems(sites: &[Site]) -> Vec<String> {
+    let describe = |site: &Site| {
+        let name = site.scope.as_ref().or(site.name.as_ref()).unwrap_or(&site.id);
+        Some(format!(
+            "{name} has {} its settings: {}",
+            settings_word(site.settings?),
+            site.settings_problem.as_ref()?
+        ))
+    };
+    sites.iter().filter_map(describe).take(NAMED_MAX).collect()
+}
+
+pub(super) const fn settings_word(state: SettingsState) -> &'static str {
+    match state {
+        SettingsState::Current => "current",
+        SettingsState::Refused => "refused",
+        SettingsState::RolledBack => "rolled back",
+        _ => "pending",
+    }
 }
 
 impl Row for Site {
@@ -90,6 +114,11 @@ impl Row for Site {
             ("failing plugins", or_dash(Some(self.failing_plugins.join(",")))),
             ("free disk", or_dash(self.disk_free_bytes.map(size))),
             ("free memory", or_dash(self.memory_free_bytes.map(size))),
+            (
+                "last message",
+                or_dash(self.last_message_ms.map(|at| format!("{} ago", span(seconds_since(at))))),
+            ),
+            ("settings", or_dash(self.settings.map(|state| settings_word(state).into()))),
         ]
     }
 }

@@ -70,6 +70,7 @@ pages! {
     monitoring: "docs/MONITORING.md";
     performance: "docs/PERFORMANCE.md";
     fleet: "docs/FLEET.md";
+    provisioning_needs_mosquitto: "docs/PROVISIONING.md";
     guide_getting_started: "docs/guide/1-getting-started.md";
     guide_concepts: "docs/guide/2-concepts.md";
     guide_deployment: "docs/guide/3-deployment.md";

@@ -6,7 +6,8 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 21] = [
+const OTHERS: [(&str, &str); 22] = [
+    ("fleet-init", "deploys a policy, and is tested with sites"),
     ("import-mosquitto", "needs a broker's files, and is tested with them"),
     ("start", "one line when ready, which every test reads"),
     ("dev", "one row per node"),
@@ -131,6 +132,14 @@ const COMMANDS: &[&str] = &[
     "invite",
     "invite list",
     "invite withdraw none",
+    "fleet image",
+    "fleet diff",
+    "fleet apply",
+    "fleet show",
+    "fleet waiting",
+    "fleet approve none",
+    "fleet replace none",
+    "fleet reset",
     "cert show",
     "cert renew",
     "cert rotate",

@@ -67,8 +67,14 @@ impl Device {
         self.0.write_all(&frame(first, body)).unwrap();
     }
 
+    /// Publishes a retained value at QoS 1, and waits for its acknowledgement.
+    pub(crate) fn retain(&mut self, topic: &str, payload: &str) {
+        self.send(0x33, &[text(topic), vec![0, 1], payload.into()].concat());
+        assert_eq!(self.packet(), [0x40, 0, 1]);
+    }
+
     /// Subscribes at QoS 1 (§3.8).
-    fn subscribe(&mut self, filter: &str) {
+    pub(crate) fn subscribe(&mut self, filter: &str) {
         self.send(0x82, &[vec![0, 1], text(filter), vec![1]].concat());
         assert_eq!(self.packet(), [0x90, 0, 1, 1]);
     }
@@ -84,7 +90,7 @@ impl Device {
     }
 
     /// Reads a packet, omitting its length field.
-    fn packet(&mut self) -> Vec<u8> {
+    pub(crate) fn packet(&mut self) -> Vec<u8> {
         let mut packet = vec![self.byte()];
         let mut field = Vec::new();
         let length = loop {

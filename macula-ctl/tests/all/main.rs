@@ -56,6 +56,7 @@ mod platforms;
 mod plugins;
 mod production;
 mod projects;
+mod provisioning;
 mod pubsub;
 mod queues;
 mod quick_start;

@@ -51,7 +51,7 @@ impl Access {
             Credential::Listed => None,
         };
         let Some(hashed) = self.table.as_ref()?.known(user) else { return Some(Revocation::UserRemoved) };
-        digest.is_some_and(|digest| digest != hashed.digest()).then_some(Revocation::PasswordChanged)
+        digest.is_some_and(|digest| !hashed.includes(digest)).then_some(Revocation::PasswordChanged)
     }
 
     /// Returns [`Credential::Listed`] if `user` is in the users file.

@@ -59,6 +59,9 @@ pub enum UsersError {
     /// The password is empty.
     #[error("the password is empty")]
     Password,
+    /// A password hash is invalid.
+    #[error("the password cannot be used: {0}")]
+    Hash(&'static str),
 }
 
 /// The parsed contents of a users file.
@@ -173,14 +176,47 @@ impl UsersFile {
     /// [`UsersError`] if the name is invalid, the password is empty, or the file cannot be read or written.
     /// The file is unchanged in that case.
     pub fn set(&self, name: &str, password: &str) -> Result<bool, UsersError> {
-        if !is_name(name) {
-            return Err(UsersError::Name(name.into()));
-        }
+        Self::check(name, "")?;
         if password.is_empty() {
             return Err(UsersError::Password);
         }
-        let line = format!("{name}:{}", PasswordHash::new(password.as_bytes()));
-        self.change(name, Some(line)).map(|had| !had)
+        self.change(&[(name.into(), Self::hash(password, &[]))]).map(|had| !had)
+    }
+
+    /// Returns the first of the `known` hashes that matches `password`, or else a new one. Blocks for a fraction of a second.
+    pub fn hash(password: &str, known: &[String]) -> String {
+        let matches = |hash: &&String| {
+            PasswordHash::read(hash).is_ok_and(|it| it.matches(password.as_bytes()) == Some(true))
+        };
+        known
+            .iter()
+            .find(matches)
+            .cloned()
+            .unwrap_or_else(|| PasswordHash::new(password.as_bytes()).to_string())
+    }
+
+    /// Checks one entry for [`set_hashes`](Self::set_hashes).
+    ///
+    /// # Errors
+    /// [`UsersError::Name`] or [`UsersError::Hash`].
+    pub fn check(name: &str, hashes: &str) -> Result<(), UsersError> {
+        if !is_name(name) {
+            return Err(UsersError::Name(name.into()));
+        }
+        if hashes.is_empty() {
+            Ok(())
+        } else {
+            PasswordHash::read(hashes).map(drop).map_err(UsersError::Hash)
+        }
+    }
+
+    /// Changes several users at once. Each has one or two hashes, separated by a space, or none to be removed.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check) and [`remove`](Self::remove). The file is unchanged in that case.
+    pub fn set_hashes(&self, users: &[(String, String)]) -> Result<(), UsersError> {
+        users.iter().try_for_each(|(name, hashes)| Self::check(name, hashes))?;
+        self.change(users).map(drop)
     }
 
     /// Removes a user, and returns whether the user existed.
@@ -188,7 +224,7 @@ impl UsersFile {
     /// # Errors
     /// [`UsersError::File`] if the file cannot be read or written. The file is unchanged in that case.
     pub fn remove(&self, name: &str) -> Result<bool, UsersError> {
-        self.change(name, None)
+        self.change(&[(name.into(), String::new())])
     }
 
     /// Returns the line number and the error of each invalid line.
@@ -215,17 +251,21 @@ impl UsersFile {
         UsersError::File { path: self.path.clone(), cause }
     }
 
-    /// Replaces a user's entries with `line`, or removes them. Returns whether there were any.
-    fn change(&self, name: &str, line: Option<String>) -> Result<bool, UsersError> {
+    /// Replaces the entries of users, or removes those without a hash. Returns whether there were any.
+    fn change(&self, users: &[(String, String)]) -> Result<bool, UsersError> {
         // Lock the directory, since another process may be changing the file at the same time.
         let _lock = lock_directory(&self.path);
         let text = self.text()?.unwrap_or_default();
         let text = text.strip_prefix(NO_USERS).unwrap_or(&text);
-        let is_other = |line: &&str| trimmed(line).split_once(':').is_none_or(|(found, _)| found != name);
+        let names: HashSet<&str> = users.iter().map(|(name, _)| name.as_str()).collect();
+        let kept = users.iter().filter(|(_, hashes)| !hashes.is_empty());
+        let added: Vec<String> = kept.map(|(name, hashes)| format!("{name}:{hashes}")).collect();
+        let is_other =
+            |line: &&str| trimmed(line).split_once(':').is_none_or(|(found, _)| !names.contains(found));
         let others: Vec<&str> = text.lines().filter(is_other).collect();
         let had = others.len() < text.lines().count();
-        if had || line.is_some() {
-            let lines = others.into_iter().chain(line.as_deref());
+        if had || !added.is_empty() {
+            let lines = others.into_iter().chain(added.iter().map(String::as_str));
             let text: String = lines.flat_map(|line| [line, "\n"]).collect();
             let text = if text.trim().is_empty() { NO_USERS } else { &text };
             replace(&self.path, text.as_bytes()).map_err(|cause| self.failed(cause))?;

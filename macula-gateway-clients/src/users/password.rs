@@ -34,6 +34,8 @@ pub struct PasswordHash {
     algorithm: Algorithm,
     salt: Vec<u8>,
     hash: Vec<u8>,
+    /// The user's second password during a rotation, which follows after a space.
+    second: Option<Box<Self>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,18 +51,24 @@ impl PasswordHash {
         let salt = rand::random::<[u8; SALT_BYTES]>().to_vec();
         let mut hash = vec![0; SHA512_OUTPUT_LEN];
         pbkdf2::derive(PBKDF2_HMAC_SHA512, ITERATIONS, &salt, password, &mut hash);
-        Self { algorithm: Algorithm::Pbkdf2 { iterations: ITERATIONS }, salt, hash }
+        Self { algorithm: Algorithm::Pbkdf2 { iterations: ITERATIONS }, salt, hash, second: None }
     }
 
     /// Returns a hash that matches no password. Verifying unknown users against it prevents user enumeration
     /// by timing.
     pub(super) fn dummy() -> Self {
         let algorithm = Algorithm::Pbkdf2 { iterations: ITERATIONS };
-        Self { algorithm, salt: vec![0; SALT_BYTES], hash: vec![0; SHA512_OUTPUT_LEN] }
+        Self { algorithm, salt: vec![0; SALT_BYTES], hash: vec![0; SHA512_OUTPUT_LEN], second: None }
     }
 
     /// Parses the hash field of a users file.
     pub(super) fn read(text: &str) -> Result<Self, &'static str> {
+        let Some((first, second)) = text.split_once(' ') else { return Self::read_one(text) };
+        let first = Self::read_one(first)?;
+        Ok(Self { second: Some(Box::new(Self::read_one(second).map_err(|_| MALFORMED)?)), ..first })
+    }
+
+    fn read_one(text: &str) -> Result<Self, &'static str> {
         let fields: Vec<&str> = text.split('$').collect();
         let (algorithm, salt, hash) = match *fields {
             ["", "7", iterations, salt, hash] => {
@@ -89,12 +97,25 @@ impl PasswordHash {
         if !has_valid_lengths {
             return Err(MALFORMED);
         }
-        Ok(Self { algorithm, salt, hash })
+        Ok(Self { algorithm, salt, hash, second: None })
     }
 
     /// Returns a number that changes whenever the password is set, even to the same value. It is stored with
     /// sessions, so it must not change between releases.
     pub fn digest(&self) -> u64 {
+        self.first_digest().wrapping_add(self.second.as_ref().map_or(0, |second| second.digest()))
+    }
+
+    /// Returns whether all passwords of the hash with this [`digest`](Self::digest) are still valid.
+    pub fn includes(&self, digest: u64) -> bool {
+        digest == self.digest()
+            || self
+                .second
+                .as_ref()
+                .is_some_and(|second| [self.first_digest(), second.digest()].contains(&digest))
+    }
+
+    fn first_digest(&self) -> u64 {
         let iterations: u32 = match &self.algorithm {
             Algorithm::Sha512 => 0,
             Algorithm::Pbkdf2 { iterations } => iterations.get(),
@@ -104,8 +125,9 @@ impl PasswordHash {
     }
 
     /// Returns whether [`matches`](Self::matches) allocates up to [`MEMORY_KIB_MAX`].
-    pub(super) const fn is_memory_hard(&self) -> bool {
+    pub(super) fn is_memory_hard(&self) -> bool {
         matches!(self.algorithm, Algorithm::Argon2id(_))
+            || self.second.as_ref().is_some_and(|it| it.is_memory_hard())
     }
 
     /// Returns whether `password` matches, or `None` if there is not enough memory to find out. Blocks while
@@ -128,7 +150,10 @@ impl PasswordHash {
                 verify_slices_are_equal(&computed, &self.hash)
             }
         };
-        Some(verified.is_ok())
+        match &self.second {
+            Some(second) if verified.is_err() => second.matches(password),
+            _ => Some(verified.is_ok()),
+        }
     }
 }
 
@@ -148,7 +173,8 @@ impl fmt::Display for PasswordHash {
             }
         }
         let encoding = self.algorithm.encoding();
-        write!(f, "${}${}", encoding.encode(&self.salt), encoding.encode(&self.hash))
+        write!(f, "${}${}", encoding.encode(&self.salt), encoding.encode(&self.hash))?;
+        self.second.iter().try_for_each(|second| write!(f, " {second}"))
     }
 }
 
@@ -192,6 +218,16 @@ mod tests {
         "$7$1000$j1Wcg6QT/NTKJkpqcvga9JVGpo6N7lkdylrRknJQGHK82vKRq5xZkaV5TUFCXgXxk2yGaUY/CfsqsFUOlIkdhQ==$jnRzuJMoqhedC+p8XVeZ5AmV/Mv/48iCRQ8oQs12iBv8m84werTeIb851PyvCIFEWAiQcNSOMWxrwdTGacb8Kw==",
         "$6$j1Wcg6QT/NTKJkpqcvga9JVGpo6N7lkdylrRknJQGHK82vKRq5xZkaV5TUFCXgXxk2yGaUY/CfsqsFUOlIkdhQ==$SA0FUopGsXOGERxLvKoFK3KFQYBgx1xi7S06Puey+4pAtiEtxBt7v72qUg4Fcj+kwryOMIiVxwpiYtN1jMAIKw==",
     ];
+
+    #[test]
+    fn a_second_password_keeps_the_first_valid_until_it_is_removed() {
+        let [old, new] = [b"old", b"new"].map(|password| PasswordHash::new(password));
+        let both = PasswordHash::read(&format!("{new} {old}")).unwrap();
+        assert_eq!([b"old", b"new", b"odd"].map(|it| both.matches(it).unwrap()), [true, true, false]);
+        assert!(both.includes(old.digest()) && both.includes(new.digest()));
+        assert!(!new.includes(old.digest()) && !new.includes(both.digest()));
+        assert!(PasswordHash::read(&format!("{both} {old}")).is_err());
+    }
 
     #[test]
     fn mosquitto_hashes_are_verified() {

@@ -605,6 +605,7 @@ async fn publish(
 ) -> (Reason, Option<String>) {
     // PUBREC only reports acceptance or rejection, never No Matching Subscribers.
     let counts_recipients = outgoing.qos != QoS::ExactlyOnce;
+    let topic = outgoing.topic.clone();
     match hub.publish_local_first(client, outgoing).await {
         Ok(reached) if counts_recipients && reached.recipients == 0 => (Reason::NoMatchingSubscribers, None),
         Ok(_) => (Reason::Success, None),
@@ -624,6 +625,10 @@ async fn publish(
                 | PublishFailure::NotStored
                 | PublishFailure::Overloaded => Reason::Unspecified,
             };
+            if reason == Reason::NotAuthorized {
+                let topic = macula_mqtt::topics::topic(topic.as_str());
+                hub.client_log.denials.note_message(topic, hub.node.operator().policy_generation());
+            }
             (reason, Some(error.to_string()))
         }
     }

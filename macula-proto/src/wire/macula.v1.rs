@@ -1013,6 +1013,9 @@ pub struct SiteTold {
     /// since an operator last cleared the losses
     #[prost(uint64, tag = "11")]
     pub lost_messages: u64,
+    /// time since an MQTT client has last published
+    #[prost(uint64, optional, tag = "12")]
+    pub quiet_secs: ::core::option::Option<u64>,
 }
 /// The details that a node had when the responder last saw it. Empty strings are unknown.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2827,7 +2830,7 @@ pub struct Certified {
     /// the authority's key (PKCS#8, DER), for nodes that are to issue certificates as well
     #[prost(bytes = "bytes", tag = "4")]
     pub authority_key: ::prost::bytes::Bytes,
-    /// 0 none, 1 ticket used up, 2 expired, 3 withdrawn, 4 revoked, 5 other, 6 retry soon, 7 superseded, 8 key in use
+    /// 0 none, 1 ticket used up, 2 expired, 3 withdrawn, 4 revoked, 5 other, 6 retry soon, 7 superseded, 8 key in use, 9 name taken, 10 unapproved
     #[prost(uint32, tag = "5")]
     pub refusal: u32,
     /// human-readable; at most 256 bytes

@@ -4,7 +4,7 @@
 //! subscription as an operator would, once it has one of the same name.
 
 use macula_proto::wire::{DurableAction, DurableOrder};
-use macula_proto::{Name, NodeId, Realm};
+use macula_proto::{Access, Action, Name, NodeId, Realm};
 
 use super::announcement::Announcement;
 use super::directives::{Directives, directive};
@@ -64,6 +64,13 @@ impl Shared {
         ready.filter_map(|(realm, owner, name)| self.take_over(&realm, owner, &name).ok()?).last()
     }
 
+    /// Returns whether this node is a site and `owner` cannot return. The backlog of its proxy is then moved instead of
+    /// copied, so that clients which subscribe later can still claim their messages.
+    pub(super) fn may_replace(&self, realm: &Realm, owner: NodeId) -> bool {
+        let access = Access { peer: owner, realm, action: Action::Enter };
+        self.matcher.boundary.0.is_some() && owner != self.me && self.gate.check_further(access).is_err()
+    }
+
     /// Returns the subscriptions that are assigned to this node and have not moved yet.
     fn pending_assignments(&self) -> Vec<(Realm, NodeId, Name)> {
         let table = self.table.lock();
@@ -86,12 +93,12 @@ impl Shared {
         let pending = |destination: &Destination| {
             let owner = destination.remote_owner().filter(|owner| *owner != self.me)?;
             let assignment = directives.assignment(owner, destination.subscription, destination, self.me)?;
-            let is_done = match destination.definition.is_proxy() {
+            let realm = Realm::from_wire(&destination.realm).ok()?;
+            let is_done = match destination.definition.is_proxy() && !self.may_replace(&realm, owner) {
                 true => has_adopted(assignment),
                 false => directives.verdict(owner, destination.subscription, destination).moved_to.is_some(),
             };
-            let realm = Realm::from_wire(&destination.realm).ok().filter(|_| !is_done)?;
-            Some((realm, owner, destination.definition.name.parse().ok()?))
+            (!is_done).then_some((realm, owner, destination.definition.name.parse().ok()?))
         };
         self.store.ledger().readers().filter_map(|(_, reader)| pending(&reader.destination)).collect()
     }

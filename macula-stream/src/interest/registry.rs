@@ -162,7 +162,8 @@ impl Shared {
         name: &Name,
     ) -> Result<Option<Announcement>, DurableError> {
         self.check_successor(realm, owner, name)?;
-        if name.as_str() == GATEWAY_SUBSCRIPTION {
+        let replaces_proxy = self.may_replace(realm, owner) && self.find_local(realm, name).is_some();
+        if name.as_str() == GATEWAY_SUBSCRIPTION && !replaces_proxy {
             return self.adopt_lost_proxy(realm, owner, name);
         }
         let found: Vec<Destination> = {
@@ -170,7 +171,7 @@ impl Shared {
             self.named(&ledger, realm, owner, name)?.into_iter().map(|(_, it)| it.clone()).collect()
         };
         let Some(newest) = found.last().filter(|_| owner != self.me) else { return Ok(None) };
-        if newest.definition.is_proxy() {
+        if newest.definition.is_proxy() && !replaces_proxy {
             return Err(DurableError::NotMovable);
         }
         let wanted = Destination {

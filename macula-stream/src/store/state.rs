@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_proto::UnixMillis;
+use macula_proto::sort::CollectTree as _;
 
 use super::record::{Change, Entry, Offset, Origin, Reader, ReaderId, Run, Source, State, Step, Tally};
 use crate::config::own_bytes_max;
@@ -185,7 +186,7 @@ impl State {
     pub(super) fn queued_bytes_by_segment(&self, includes: impl Fn(&Reader) -> bool) -> BTreeMap<u64, u64> {
         let included = self.readers.iter().filter(|(_, reader)| includes(reader));
         let mut counted: BTreeMap<ReaderId, u64> =
-            included.map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect();
+            included.map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect_tree();
         let mut queued = BTreeMap::new();
         for (number, segment) in &self.segments {
             let bytes = segment.ends.iter().filter_map(|(reader, end)| {

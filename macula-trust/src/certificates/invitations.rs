@@ -12,8 +12,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::copy_guard::Circumstances;
+use super::invite::FleetTerms;
 use super::refused::Refused;
-use crate::policy::certified_scope;
+use super::site_names::Decisions;
+use crate::policy::{SCOPE_ROLE_PREFIX, certified_scope};
 
 /// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
 const INVITATIONS_MAX: usize = 256;
@@ -23,6 +25,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum number of nodes that one ticket admits.
 pub const USES_MAX: u32 = 1_000;
+
+/// The same for a fleet ticket.
+pub(super) const FLEET_USES_MAX: u32 = 10_000;
 
 /// How long a ticket is listed after it has expired: 30 days.
 const LISTED_MS: u64 = 30 * 24 * 3_600 * 1_000;
@@ -49,6 +54,8 @@ pub struct Invitation {
     pub used: Vec<Use>,
     /// Whether the ticket was withdrawn.
     pub is_withdrawn: bool,
+    /// Set if each node gets the name that it reports as its scope.
+    pub fleet: Option<FleetTerms>,
     /// Revocations that already existed when the ticket was created, but carry a later date. The ticket
     /// overrides them. Each entry is the revoked node and the revocation's date.
     pub(super) supersedes: Vec<(NodeId, UnixMillis)>,
@@ -78,6 +85,15 @@ impl Invitation {
         }
     }
 
+    /// Returns the claims of a node that has reported `name`.
+    fn claims_for(&self, name: &str) -> Claims {
+        let mut claims = self.claims.clone();
+        if self.fleet.is_some() {
+            claims.roles.insert(0, format!("{SCOPE_ROLE_PREFIX}{name}"));
+        }
+        claims
+    }
+
     fn use_by(&self, node: NodeId) -> Option<&Use> {
         self.used.iter().find(|used| used.node == node)
     }
@@ -96,30 +112,35 @@ pub(super) struct Enrollee {
     pub(super) claims: Option<Claims>,
     /// `None` if the node's release does not report them.
     pub(super) circumstances: Option<Circumstances>,
+    /// The nodes that have `name` as their scope and are not retired.
+    pub(super) namesakes: Vec<NodeId>,
 }
 
 /// The in-memory list of a node's tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Invitations(Vec<Invitation>);
+pub(super) struct Invitations {
+    tickets: Vec<Invitation>,
+    pub(super) decisions: Decisions,
+}
 
 impl Invitations {
     pub(super) fn all(&self) -> &[Invitation] {
-        &self.0
+        &self.tickets
     }
 
     /// Returns the tickets that are valid or expired recently.
     pub(super) fn listed(&self, now: UnixMillis) -> Vec<Invitation> {
-        self.0.iter().filter(|it| now.0 < it.expires.0.saturating_add(LISTED_MS)).cloned().collect()
+        self.tickets.iter().filter(|it| now.0 < it.expires.0.saturating_add(LISTED_MS)).cloned().collect()
     }
 
     /// Adds a ticket, or returns `false` if the list is full of valid tickets. Invalid tickets are evicted
     /// only when the list is full, since a wrong clock can make a valid ticket look expired.
     pub(super) fn add(&mut self, now: UnixMillis, invitation: Invitation) -> bool {
-        if self.0.len() >= INVITATIONS_MAX {
-            let Some(over) = self.0.iter().position(|old| old.end(now).is_some()) else { return false };
-            self.0.remove(over);
+        if self.tickets.len() >= INVITATIONS_MAX {
+            let Some(over) = self.tickets.iter().position(|old| old.end(now).is_some()) else { return false };
+            self.tickets.remove(over);
         }
-        self.0.push(invitation);
+        self.tickets.push(invitation);
         true
     }
 
@@ -141,8 +162,8 @@ impl Invitations {
         enrollee: Enrollee,
     ) -> Result<Claims, Refused> {
         self.admits(now, id)?;
-        let index = self.0.iter().position(|it| it.id == *id).ok_or(Refused::Unknown)?;
-        let invitation = &self.0[index];
+        let index = self.tickets.iter().position(|it| it.id == *id).ok_or(Refused::Unknown)?;
+        let invitation = &self.tickets[index];
         let is_older =
             |until| invitation.made <= until && !invitation.supersedes.contains(&(enrollee.node, until));
         let has_used_it = invitation.use_by(enrollee.node).is_some();
@@ -152,17 +173,59 @@ impl Invitations {
         if let Some(refused) = invitation.end(now).filter(|_| !has_used_it) {
             return Err(refused);
         }
+        if let Some(terms) = invitation.fleet {
+            return self.redeem_for_site(now, index, terms, enrollee);
+        }
         if !has_used_it {
             self.check_change(invitation, &enrollee)?;
         }
         if self.is_superseded(index, &enrollee) {
             return Err(Refused::Superseded);
         }
-        let invitation = &mut self.0[index];
+        let invitation = &mut self.tickets[index];
         if !has_used_it {
             invitation.used.push(Use { node: enrollee.node, name: enrollee.name, at: now });
         }
         Ok(invitation.claims.clone())
+    }
+
+    fn redeem_for_site(
+        &mut self,
+        now: UnixMillis,
+        index: usize,
+        terms: FleetTerms,
+        enrollee: Enrollee,
+    ) -> Result<Claims, Refused> {
+        let Enrollee { node, name, claims, namesakes, .. } = enrollee;
+        let invitation = &mut self.tickets[index];
+        let granted = invitation.claims_for(&name);
+        match (invitation.use_by(node), claims) {
+            // Two boards from an image that had a key.
+            (Some(used), _) if used.name != name => return Err(Refused::SharedKey),
+            // The ticket is in a configuration that all sites share, so it never changes a member.
+            (_, Some(current)) if current != granted => return Err(Refused::Superseded),
+            (Some(_), _) | (_, Some(_)) => {}
+            (None, None) => {
+                self.decisions.admit(terms, node, &name, &namesakes)?;
+                invitation.used.push(Use { node, name, at: now });
+            }
+        }
+        Ok(granted)
+    }
+
+    /// Returns the nodes that have enrolled here with the scope `name`, in any case of letters.
+    pub(super) fn enrolled_as(&self, name: &str) -> Vec<NodeId> {
+        let mut nodes = Vec::new();
+        for ticket in &self.tickets {
+            for used in &ticket.used {
+                let scope =
+                    ticket.fleet.map(|_| used.name.as_str()).or(certified_scope(&ticket.claims.roles));
+                if scope.is_some_and(|scope| scope.eq_ignore_ascii_case(name)) {
+                    nodes.push(used.node);
+                }
+            }
+        }
+        nodes
     }
 
     /// Fails if the ticket would make a change that is not accepted from a possible copy of a member.
@@ -172,7 +235,7 @@ impl Invitations {
         };
         let new_scope = certified_scope(&invitation.claims.roles);
         let leaves_scope = certified_scope(&current.roles).is_some_and(|scope| Some(scope) != new_scope);
-        let last_use = self.0.iter().rev().find_map(|it| it.use_by(enrollee.node));
+        let last_use = self.tickets.iter().rev().find_map(|it| it.use_by(enrollee.node));
         match enrollee.circumstances {
             Some(Circumstances { may_be_copy: true, .. }) => Err(Refused::SharedKey),
             Some(Circumstances { is_starting: true, .. }) if leaves_scope => match new_scope {
@@ -192,26 +255,27 @@ impl Invitations {
     /// Returns whether the ticket at `index` would undo a later one.
     fn is_superseded(&self, index: usize, enrollee: &Enrollee) -> bool {
         let Enrollee { node, claims, circumstances, .. } = enrollee;
-        let invitation = &self.0[index];
+        let invitation = &self.tickets[index];
         if claims.as_ref().is_none_or(|current| *current == invitation.claims) {
             return false;
         }
         // Having used this ticket, the node can only have got other claims later, perhaps from another issuer.
         let has_used = |it: &Invitation| it.use_by(*node).is_some();
         has_used(invitation)
-            || circumstances.is_some_and(|it| it.is_starting) && self.0[index..].iter().any(has_used)
+            || circumstances.is_some_and(|it| it.is_starting) && self.tickets[index..].iter().any(has_used)
     }
 
     /// Returns the claims of the ticket that most recently admitted `node`, ignoring uses before `since`.
-    pub(super) fn claims_of(&self, node: &NodeId, since: UnixMillis) -> Option<&Claims> {
-        let uses = self.0.iter().flat_map(|it| it.used.iter().map(move |used| (used, &it.claims)));
+    pub(super) fn claims_of(&self, node: &NodeId, since: UnixMillis) -> Option<Claims> {
+        let uses = self.tickets.iter().flat_map(|it| it.used.iter().map(move |used| (used, it)));
         let by_node = uses.filter(|(used, _)| used.node == *node && used.at >= since);
-        by_node.max_by_key(|(used, _)| used.at).map(|(_, claims)| claims)
+        by_node.max_by_key(|(used, _)| used.at).map(|(used, ticket)| ticket.claims_for(&used.name))
     }
 
     /// Withdraws the ticket whose id starts with `id`. Returns `None` unless exactly one matches.
     pub(super) fn withdraw(&mut self, id: &str) -> Option<Invitation> {
-        let mut found = self.0.iter_mut().filter(|it| !id.is_empty() && it.id.to_string().starts_with(id));
+        let mut found =
+            self.tickets.iter_mut().filter(|it| !id.is_empty() && it.id.to_string().starts_with(id));
         let (invitation, None) = (found.next()?, found.next()) else { return None };
         invitation.is_withdrawn = true;
         Some(invitation.clone())
@@ -220,8 +284,9 @@ impl Invitations {
     /// Withdraws all tickets that have uses left and have not expired, and returns their number.
     pub(super) fn withdraw_open(&mut self, now: UnixMillis) -> usize {
         let mut withdrawn = 0;
-        for it in &mut self.0 {
-            if !it.is_withdrawn && now < it.expires && it.used.len() < it.uses_max as usize {
+        for it in &mut self.tickets {
+            let survives = it.fleet.is_some_and(|terms| terms.survives_restore);
+            if !survives && !it.is_withdrawn && now < it.expires && it.used.len() < it.uses_max as usize {
                 it.is_withdrawn = true;
                 withdrawn += 1;
             }
@@ -230,7 +295,7 @@ impl Invitations {
     }
 
     fn find(&self, id: &NodeId) -> Option<&Invitation> {
-        self.0.iter().find(|it| it.id == *id)
+        self.tickets.iter().find(|it| it.id == *id)
     }
 }
 
@@ -274,6 +339,8 @@ impl InvitationStore {
 struct File {
     version: u32,
     tickets: Vec<Entry>,
+    #[serde(default)]
+    decisions: Decisions,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -288,6 +355,8 @@ struct Entry {
     withdrawn: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     supersedes: Vec<(String, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fleet: Option<FleetTerms>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -309,12 +378,18 @@ pub(super) fn encode(invitations: &Invitations) -> io::Result<Vec<u8>> {
         roles: it.claims.roles.clone(),
         made_ms: it.made.0,
         expires_ms: it.expires.0,
-        uses_max: it.uses_max,
+        // An older release would admit nodes without a scope.
+        uses_max: if it.fleet.is_some() { 0 } else { it.uses_max },
+        fleet: it.fleet,
         used: it.used.iter().map(used).collect(),
         withdrawn: it.is_withdrawn,
         supersedes: it.supersedes.iter().map(|(node, at)| (node.to_string(), at.0)).collect(),
     };
-    let file = File { version: VERSION, tickets: invitations.0.iter().map(entry).collect() };
+    let file = File {
+        version: VERSION,
+        tickets: invitations.tickets.iter().map(entry).collect(),
+        decisions: invitations.decisions.clone(),
+    };
     Ok(serde_json::to_vec_pretty(&file)?)
 }
 
@@ -323,7 +398,8 @@ pub(super) fn decode(content: &[u8]) -> Result<Invitations, String> {
     if file.version != VERSION {
         return Err(format!("unsupported version {}: this release reads version {VERSION}", file.version));
     }
-    file.tickets.into_iter().map(invitation).collect::<Result<_, _>>().map(Invitations)
+    let tickets = file.tickets.into_iter().map(invitation).collect::<Result<_, _>>()?;
+    Ok(Invitations { tickets, decisions: file.decisions })
 }
 
 fn invitation(entry: Entry) -> Result<Invitation, String> {
@@ -339,7 +415,8 @@ fn invitation(entry: Entry) -> Result<Invitation, String> {
         claims: Claims { realms: realms.transpose()?, roles: entry.roles },
         made: UnixMillis(entry.made_ms),
         expires: UnixMillis(entry.expires_ms),
-        uses_max: entry.uses_max,
+        uses_max: if entry.fleet.is_some() { FLEET_USES_MAX } else { entry.uses_max },
+        fleet: entry.fleet,
         used: entry.used.into_iter().map(used).collect::<Result<_, String>>()?,
         is_withdrawn: entry.withdrawn,
         supersedes: entry.supersedes.into_iter().map(revocation).collect::<Result<_, String>>()?,
@@ -366,12 +443,14 @@ mod tests {
             uses_max,
             used: Vec::new(),
             is_withdrawn: false,
+            fleet: None,
             supersedes: vec![(id(6), UnixMillis(NOW.0 + 5))],
         }
     }
 
     fn enrollee(n: u8) -> Enrollee {
         Enrollee {
+            namesakes: Vec::new(),
             node: id(n),
             name: format!("n{n}"),
             revoked_until: None,
@@ -402,6 +481,42 @@ mod tests {
     const START: Option<Circumstances> = Some(Circumstances { is_starting: true, may_be_copy: false });
     const COMMAND: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: false });
     const MOVED: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: true });
+
+    fn fleet(terms: FleetTerms) -> Invitations {
+        let mut all = Invitations::default();
+        all.add(NOW, Invitation { fleet: Some(terms), ..invitation(1, FLEET_USES_MAX) });
+        all
+    }
+
+    /// Returns the scope that node `n` gets. The tickets pass through their file first.
+    fn enrol(all: &mut Invitations, n: u8, name: &str) -> Result<String, Refused> {
+        *all = decode(&encode(all).unwrap()).unwrap();
+        let enrollee = Enrollee { name: name.into(), namesakes: all.enrolled_as(name), ..enrollee(n) };
+        Ok(certified_scope(&all.redeem(NOW, &id(1), enrollee)?.roles).unwrap().into())
+    }
+
+    #[test]
+    fn a_name_goes_to_one_board_and_then_to_one_replacement() {
+        let all = &mut fleet(FleetTerms::default());
+        assert_eq!([enrol(all, 5, "van"), enrol(all, 5, "van")], [Ok("van".into()), Ok("van".into())]);
+        assert_eq!(enrol(all, 5, "shop"), Err(Refused::SharedKey));
+        assert_eq!(enrol(all, 6, "VAN"), Err(Refused::NameTaken));
+        assert!(["", "node", "a.b", "#"].iter().all(|name| enrol(all, 6, name).is_err()));
+        all.decisions.replaced.push((id(5).to_string(), "van".into()));
+        assert_eq!([enrol(all, 6, "van"), enrol(all, 7, "van")], [Ok("van".into()), Err(Refused::NameTaken)]);
+        assert_eq!(certified_scope(&all.claims_of(&id(6), NOW).unwrap().roles), Some("van"));
+        assert_eq!(all.withdraw_open(NOW), 1);
+    }
+
+    #[test]
+    fn an_approval_is_for_one_key_and_name() {
+        let all = &mut fleet(FleetTerms { needs_approval: true, survives_restore: true });
+        all.decisions.approved.push((id(5).to_string(), "van".into()));
+        assert_eq!(all.withdraw_open(NOW), 0);
+        assert_eq!(enrol(all, 6, "van"), Err(Refused::Unapproved));
+        assert_eq!(enrol(all, 5, "shop"), Err(Refused::Unapproved));
+        assert_eq!(enrol(all, 5, "van"), Ok("van".into()));
+    }
 
     fn for_role(n: u8, role: &str) -> Invitation {
         Invitation { claims: Claims { realms: None, roles: vec![role.into()] }, ..invitation(n, 1) }
@@ -463,7 +578,7 @@ mod tests {
         let mut all = all_of(&vec![invitation(1, 1); INVITATIONS_MAX]);
         assert!(!all.add(NOW, invitation(2, 1)), "all tickets are still valid");
         assert!(all.withdraw(&id(1).to_string()).is_none(), "the id is ambiguous");
-        all.0[5].is_withdrawn = true;
+        all.tickets[5].is_withdrawn = true;
         assert!(all.add(NOW, invitation(2, 1)) && all.all().len() == INVITATIONS_MAX);
         assert!(all.listed(UnixMillis(NOW.0 + 1_000 + LISTED_MS)).is_empty());
     }

@@ -13,6 +13,17 @@ pub struct Invite {
     pub(super) expires: Duration,
     pub(super) count: u32,
     pub(super) is_authority: bool,
+    pub(super) fleet: Option<FleetTerms>,
+}
+
+/// The terms of a ticket that gives each node a scope of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[non_exhaustive]
+pub struct FleetTerms {
+    /// Whether each node waits until an operator approves it.
+    pub needs_approval: bool,
+    /// Whether the ticket stays valid when its issuer is restored, even if it was withdrawn after the backup.
+    pub survives_restore: bool,
 }
 
 impl Default for Invite {
@@ -26,7 +37,7 @@ impl Invite {
     /// realms.
     pub const fn new() -> Self {
         let expires = Duration::from_secs(3_600);
-        Self { realms: Vec::new(), roles: Vec::new(), expires, count: 1, is_authority: false }
+        Self { realms: Vec::new(), roles: Vec::new(), expires, count: 1, is_authority: false, fleet: None }
     }
 
     /// Adds a realm that the admitted nodes may join. Can be called repeatedly.
@@ -44,6 +55,13 @@ impl Invite {
     /// Names the scope of the admitted nodes, which is their value for a policy's `{scope}`.
     pub fn scope(self, name: &str) -> Self {
         self.role(&format!("{}{name}", crate::policy::SCOPE_ROLE_PREFIX))
+    }
+
+    /// Certifies for each node the scope that it asks for, unless another node has that name. The ticket admits
+    /// 10,000 nodes regardless of [`count`](Self::count).
+    pub const fn fleet(mut self, terms: FleetTerms) -> Self {
+        self.fleet = Some(terms);
+        self
     }
 
     /// Sets how long the ticket is valid.

@@ -16,12 +16,14 @@ use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, 
 use super::backup::RecoveryPeriod;
 use super::copy_guard::Circumstances;
 use super::files::MeshFiles;
-use super::invitations::{Enrollee, InvitationStore};
+use super::invitations::{Enrollee, InvitationStore, Invitations};
 use super::metrics::MeshMetrics;
+use super::site_names::{WaitingBoard, note_request};
 use super::{Refused, holds_key};
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::{LatestIssue, is_postdated};
 use crate::gossip::{Notice, Statement, TrustStore};
+use crate::policy::certified_scope;
 use crate::realm_keys::{IssuedKeys, KEY_TRANSITION_MS};
 use crate::{MeshError, NodeStatus};
 
@@ -52,6 +54,7 @@ struct Shared {
     /// The previous authority, until it is retired.
     former: ArcSwapOption<Authority>,
     invitations: InvitationStore,
+    waiting: parking_lot::Mutex<Vec<WaitingBoard>>,
     store: TrustStore,
     clock: Arc<dyn Clock>,
     limits: Limits,
@@ -80,6 +83,7 @@ impl CertificateIssuer {
             authority,
             former,
             invitations,
+            waiting: Default::default(),
             store,
             clock,
             limits,
@@ -129,6 +133,25 @@ impl CertificateIssuer {
 
     pub(super) fn invitations(&self) -> &InvitationStore {
         &self.shared.invitations
+    }
+
+    pub(super) fn waiting_boards(&self) -> Vec<WaitingBoard> {
+        self.shared.waiting.lock().clone()
+    }
+
+    /// Returns the nodes that have the scope `name`, in any case of letters, and are not retired.
+    pub(super) fn holders_of(&self, invitations: &Invitations, name: &str) -> Vec<NodeId> {
+        let store = &self.shared.store;
+        // The store lacks revoked nodes, and those whose request is still in progress.
+        let mut holders = invitations.enrolled_as(name);
+        holders.retain(|id| !matches!(store.status(id), NodeStatus::Member(_)));
+        for (id, claims) in store.members() {
+            if certified_scope(&claims.roles).is_some_and(|scope| scope.eq_ignore_ascii_case(name)) {
+                holders.push(id);
+            }
+        }
+        holders.retain(|id| !store.is_retired(id));
+        holders
     }
 
     /// Returns the latest date of any certificate or ticket that this node has issued.
@@ -205,7 +228,13 @@ impl CertificateIssuer {
             // offline.
             None if applicant.key == id => self.renewal_claims(id, None)?,
             None => {
-                self.redeem(applicant.key, id, name.clone(), Circumstances::decode(request.payload())).await?
+                let circumstances = Circumstances::decode(request.payload());
+                let redeemed = self.redeem(applicant.key, id, name.clone(), circumstances).await;
+                let at = self.shared.clock.unix();
+                let address = applicant.from.ip().to_canonical();
+                let board = WaitingBoard { id, name: name.clone(), address, at, is_name_taken: false };
+                note_request(&mut self.shared.waiting.lock(), board, redeemed.as_ref().err());
+                redeemed?
             }
         };
         let previous = store.issued(&id);
@@ -269,7 +298,7 @@ impl CertificateIssuer {
         let since = UnixMillis(
             self.renewable_since().0.saturating_sub(self.shared.limits.lifetime.as_secs() * 1_000),
         );
-        let mut claims = self.invitations().current().claims_of(id, since)?.clone();
+        let mut claims = self.invitations().current().claims_of(id, since)?;
         claims.roles.retain(|role| role != AUTHORITY_ROLE);
         Some(claims)
     }
@@ -335,8 +364,12 @@ impl CertificateIssuer {
         let is_revoked = self.shared.store.status(&node) == NodeStatus::Revoked;
         let claims = self.shared.store.renewable(&node).filter(|_| !is_revoked).map(|newest| newest.claims);
         let redeemed = tokio::task::spawn_blocking(move || {
-            let enrollee = Enrollee { node, name, revoked_until, is_revoked, claims, circumstances };
-            issuer.invitations().change(|all| all.redeem(now, &ticket, enrollee))
+            issuer.invitations().change(|all| {
+                let namesakes = issuer.holders_of(all, &name);
+                let enrollee =
+                    Enrollee { node, name, revoked_until, is_revoked, claims, circumstances, namesakes };
+                all.redeem(now, &ticket, enrollee)
+            })
         });
         let unsaved = |cause: String| {
             Refused::Other(format!("the issuer cannot record the use of the ticket: {cause}"))
@@ -540,9 +573,11 @@ mod tests {
             uses_max: 1,
             used: Vec::new(),
             is_withdrawn: false,
+            fleet: None,
             supersedes: Vec::new(),
         };
         let enrollee = Enrollee {
+            namesakes: Vec::new(),
             node,
             name: "late".into(),
             revoked_until: None,

@@ -8,8 +8,9 @@ use macula_transport::{Authority, Claims, Identity, Transport as _, certificate_
 
 use super::copy_guard::{CopyGuard, Provenance};
 use super::files::{Enrolled, authority_pem};
-use super::invitations::Invitation;
+use super::invitations::{FLEET_USES_MAX, Invitation};
 use super::issuer::validity_period;
+use super::site_names::{BoardDecision, WaitingBoard};
 use super::{CertificateManager, Invite, Refused, USES_MAX, enrolment, holds_key};
 use crate::authority::AUTHORITY_ROLE;
 use crate::gossip::Statement;
@@ -142,7 +143,8 @@ impl CertificateManager {
             claims,
             made: now,
             expires: UnixMillis(now.0.saturating_add(millis)),
-            uses_max: invite.count,
+            uses_max: if invite.fleet.is_some() { FLEET_USES_MAX } else { invite.count },
+            fleet: invite.fleet,
             used: Vec::new(),
             is_withdrawn: false,
             supersedes,
@@ -162,6 +164,38 @@ impl CertificateManager {
         let named = id.chars().take(64).collect();
         let withdrawn = self.change_invitations(move |all| all.withdraw(&id)).await?;
         withdrawn.ok_or(MeshError::NoTicket(named))
+    }
+
+    /// Returns the boards that have asked for a certificate since this node started, and need an operator's decision.
+    pub fn waiting_boards(&self) -> Vec<WaitingBoard> {
+        self.issuer.waiting_boards()
+    }
+
+    /// Returns the nodes that are marked for replacement and not yet retired, each with its scope.
+    pub fn replaced_boards(&self) -> Vec<(NodeId, String)> {
+        let mut replaced = Vec::new();
+        for (id, name) in &self.issuer.invitations().current().decisions.replaced {
+            replaced
+                .extend(id.parse().ok().filter(|id| !self.store.is_retired(id)).map(|id| (id, name.clone())));
+        }
+        replaced
+    }
+
+    /// Returns the nodes that have the scope `name` and are not retired.
+    pub fn boards_named(&self, name: &str) -> Vec<NodeId> {
+        self.issuer.holders_of(&self.issuer.invitations().current(), name)
+    }
+
+    /// Records a decision about a node and the scope `name`.
+    pub async fn decide(
+        self: Arc<Self>,
+        node: NodeId,
+        name: String,
+        decision: BoardDecision,
+    ) -> Result<(), MeshError> {
+        self.authority()?;
+        let entry = (node.to_string(), name);
+        self.change_invitations(move |all| all.decisions.record(entry, decision)).await
     }
 
     async fn change_invitations<R: Send + 'static>(

@@ -45,6 +45,14 @@ pub enum Refused {
          `macula_ctl mesh join TICKET`"
     )]
     SharedKey,
+    /// Another node has the scope that this one asks for.
+    #[error(
+        "another site has this name: rename this board, or run `macula_ctl fleet replace NAME` at the server"
+    )]
+    NameTaken,
+    /// The ticket admits only nodes that an operator has approved.
+    #[error("this board waits for `macula_ctl fleet approve` at the server")]
+    Unapproved,
 }
 
 impl Refused {
@@ -58,6 +66,8 @@ impl Refused {
             Self::KeyPending => 6,
             Self::Superseded => 7,
             Self::SharedKey => 8,
+            Self::NameTaken => 9,
+            Self::Unapproved => 10,
         };
         let mut reason = self.to_string();
         reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
@@ -75,6 +85,8 @@ impl Refused {
             6 => Self::KeyPending,
             7 => Self::Superseded,
             8 => Self::SharedKey,
+            9 => Self::NameTaken,
+            10 => Self::Unapproved,
             _ => Self::Other(answer.reason.chars().filter(|c| !c.is_control()).collect()),
         })
     }
@@ -89,7 +101,9 @@ impl Refused {
             | Self::KeyPending
             | Self::Other(_)
             | Self::Superseded
-            | Self::SharedKey => Refusal::UnknownAuthority,
+            | Self::SharedKey
+            | Self::NameTaken
+            | Self::Unapproved => Refusal::UnknownAuthority,
         }
     }
 }

@@ -33,6 +33,13 @@ impl ConfigEdit {
         Self { values: values.collect(), is_saved: true, requester: None }
     }
 
+    /// Adds the keys of `other` to this change, which is saved if either of them is.
+    pub fn and(mut self, other: Self) -> Self {
+        self.values.extend(other.values);
+        self.is_saved |= other.is_saved;
+        self
+    }
+
     /// Marks the change as requested by another node. It is then logged, and rolled back unless the operator can still
     /// administer this node. See docs/CONFIGURATION.md.
     pub fn requested_by(self, node: NodeId) -> Self {

@@ -94,6 +94,16 @@ impl Node {
                 .filter(|it| [health::name::MESH, health::name::NETWORK].contains(&it.subject));
             outages.filter(|it| it.is_problem()).for_each(|it| it.advice = Some(advice.into()));
         }
+        if let Some(cause) = &*self.inner.enrolment_wait.lock() {
+            findings.retain(|it| it.subject != health::name::MESH);
+            let message =
+                format!("this node has not joined its mesh, and serves only its own clients: {cause}");
+            findings.push(Finding::warning(
+                health::name::MESH,
+                message,
+                "it keeps trying, at least every two minutes",
+            ));
+        }
         let named = findings.into_iter().map(|finding| self.name_nodes_in(finding));
         HealthReport { checks: named.map(HealthCheck::from_finding).collect(), not_live, not_ready }
     }

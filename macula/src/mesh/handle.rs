@@ -9,7 +9,9 @@ use macula_transport::{
     CertificateDer, CertificateWarning, Claims, QuicTransport, Refusal, Transport as _, certificate_name,
 };
 use macula_trust::gossip::{TrustStore, fingerprint};
-use macula_trust::{CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket};
+use macula_trust::{
+    BoardDecision, CertificateManager, Invitation, Invite, MeshError, NodeStatus, Ticket, WaitingBoard,
+};
 
 use crate::Operator;
 use crate::node::wiring::enrolment::provenance;
@@ -214,6 +216,31 @@ impl Mesh {
         self.node.manager().map(|manager| manager.invitations()).unwrap_or_default()
     }
 
+    /// Returns the boards that have presented a [fleet ticket](Invite::fleet) to this node since it started, and that lack an
+    /// approval or ask for a name that is taken.
+    pub fn waiting_boards(&self) -> Vec<WaitingBoard> {
+        self.node.manager().map(|manager| manager.waiting_boards()).unwrap_or_default()
+    }
+
+    /// Returns the nodes that have the certified scope `name`, in any case of letters, and are not retired.
+    pub fn boards_named(&self, name: &str) -> Vec<NodeId> {
+        self.node.manager().map(|manager| manager.boards_named(name)).unwrap_or_default()
+    }
+
+    /// Returns the nodes that are [marked for replacement](BoardDecision::Replace) and not yet retired, each with its scope.
+    pub fn replaced_boards(&self) -> Vec<(NodeId, String)> {
+        self.node.manager().map(|manager| manager.replaced_boards()).unwrap_or_default()
+    }
+
+    /// Records a decision about a board and the scope `name`. It applies to the fleet tickets of this node.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or cannot save the decision.
+    pub fn decide(&self, board: NodeId, name: &str, decision: BoardDecision) -> Answer<()> {
+        let name = name.to_owned();
+        self.run(|manager| manager.decide(board, name, decision))
+    }
+
     /// Withdraws a ticket, identified by its text or a prefix of its id. Nodes that it already admitted
     /// remain members.
     ///
@@ -388,6 +415,12 @@ impl Mesh {
     pub fn certificate_of(&self, node: &NodeId) -> Option<CertifiedNode> {
         let NodeStatus::Member(claims) = self.store().status(node) else { return None };
         Some(CertifiedNode { id: *node, roles: claims.roles.clone(), expires: self.store().expires(node)? })
+    }
+
+    /// Returns the scope in a member's certificate.
+    pub fn scope_of(&self, node: &NodeId) -> Option<String> {
+        let NodeStatus::Member(claims) = self.store().status(node) else { return None };
+        macula_trust::policy::certified_scope(&claims.roles).map(String::from)
     }
 
     /// Returns the DER certificates of the trusted authorities. Empty if the mesh has no authority.

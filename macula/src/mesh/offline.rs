@@ -74,3 +74,8 @@ fn create_with(config: &Config, authority: &Authority, realms: &[Realm]) -> Resu
     files.create_mesh(&own, authority, realms, config.security.certificate_life)?;
     Ok(data.path().to_owned())
 }
+
+/// Returns whether a data directory has the key of a mesh's authority.
+pub fn holds_key_in(data_dir: &std::path::Path) -> bool {
+    MeshFiles::of(data_dir).key_version().is_some()
+}

@@ -195,6 +195,11 @@ impl Operator<'_> {
         self.node.inner.ledger.load().next.entry(key)
     }
 
+    /// Returns a description of the last rollback of a remote change, unless another change has followed it.
+    pub fn config_rollback(self) -> Option<String> {
+        self.node.inner.ledger.load().last_rollback().map(String::from)
+    }
+
     /// Returns the keys whose value in force is a [remote change](ConfigEdit::requested_by) that may still be rolled
     /// back.
     pub fn config_on_trial(self) -> Vec<&'static str> {

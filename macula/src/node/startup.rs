@@ -270,6 +270,9 @@ fn open(
     if restoration.as_ref().is_some_and(|it| it.is_recent()) {
         core.durable.expect_forgotten_clients();
     }
+    if restoration.as_ref().is_some_and(|it| it.is_recent() || !it.has_resumed()) {
+        core.scope.iter().for_each(|scope| scope.file.forget_uncompared());
+    }
     let groups = Groups::new(
         &core,
         &config,
@@ -298,6 +301,7 @@ fn open(
         signer,
         ledger: ArcSwap::from_pointee(ledger),
         restart: OnceLock::new(),
+        enrolment_wait: Mutex::default(),
         config_lock: Mutex::new(()),
         realm: config.node.realms.first().cloned().unwrap_or_default(),
         config: ArcSwap::from_pointee(config),
@@ -455,7 +459,7 @@ fn bind(
     quic.events = feed.events(Layer::Transport);
     quic.advertise.clone_from(&config.node.advertise);
     quic.is_metered = config.node.metered;
-    quic.is_isolated = config.node.isolated;
+    quic.is_isolated = config.node.isolated || enrolment::is_deferred(config, data);
     quic.relay = network::relay_config(config);
     quic.realms.clone_from(&config.node.realms);
     quic.capabilities = Capabilities::CURRENT;

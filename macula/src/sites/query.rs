@@ -106,7 +106,12 @@ fn absent_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
     absent.into_iter().take(ABSENT_MAX).map(|(id, _)| *id).collect()
 }
 
-async fn ask(node: &Node, site: NodeId, absent: &[NodeId], is_trusted: bool) -> Result<(), SiteQueryError> {
+pub(super) async fn ask(
+    node: &Node,
+    site: NodeId,
+    absent: &[NodeId],
+    is_trusted: bool,
+) -> Result<(), SiteQueryError> {
     let keeper = &node.inner.sites;
     let _permit = keeper.queries.acquire().await;
     let told = timeout(QUERY_TIMEOUT, request(node, site, absent)).await;
@@ -192,6 +197,7 @@ fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, Re
         memory_free_bytes: report.memory_free_bytes,
         clients: report.clients,
         lost_messages: report.lost_messages,
+        quiet_secs: report.quiet_secs,
     })
 }
 
@@ -220,6 +226,7 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
         memory_free_bytes: sys::available_memory_bytes(),
         clients: clients.iter().filter(|client| client.from.is_some()).count() as u64,
         lost_messages: operator.losses().iter().map(|loss| loss.messages).sum(),
+        quiet_secs: operator.gateway().and_then(|gateway| gateway.quiet_for()).map(|time| time.as_secs()),
     }
 }
 
@@ -238,6 +245,7 @@ fn report_from_wire(told: wire::SiteTold) -> SiteReport {
         memory_free_bytes: told.memory_free_bytes,
         clients: told.clients,
         lost_messages: told.lost_messages,
+        quiet_secs: told.quiet_secs,
     }
 }
 

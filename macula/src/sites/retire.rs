@@ -74,6 +74,35 @@ impl Operator<'_> {
             Ok(Retirement { backlogs, sessions, session_messages, is_everywhere, holds_key })
         })
     }
+
+    /// Retires a board, and passes its backlogs to the `successor` in its scope instead of deleting them.
+    ///
+    /// The successor must have received the scope's retained values, which are otherwise lost.
+    ///
+    /// # Errors
+    /// As for [`retire_site`](Self::retire_site) and [`assign_durable`](Self::assign_durable).
+    pub fn replace_site(self, site: NodeId, successor: NodeId) -> Answer<()> {
+        let node = self.node.clone();
+        self.node.on_node(async move {
+            let manager = node.inner.certificates.running().map_err(MeshError::clone)?;
+            if site == node.node_id() {
+                return Err(MeshError::RetiresItself.into());
+            }
+            for backlog in backlogs_for(&node, site) {
+                node.operator().assign_durable(backlog.realm, site, &backlog.name, successor).await?;
+            }
+            manager.retire_node(site)?;
+            report!(
+                node.inner.core.events,
+                Info,
+                "site_retired",
+                "replaced a board",
+                node = site,
+                successor = successor
+            );
+            Ok(())
+        })
+    }
 }
 
 fn check_retirable(node: &Node, site: NodeId, forced: bool) -> Result<(), MeshError> {

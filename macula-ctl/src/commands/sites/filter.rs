@@ -11,7 +11,10 @@ pub(super) async fn all(client: &Client, is_cached: bool) -> Result<Vec<Site>, C
 }
 
 pub(super) fn has_problem(site: &Site) -> bool {
-    !site.failed_checks.is_empty() || !site.failing_plugins.is_empty() || site.error.is_some()
+    site.settings_problem.is_some()
+        || !site.failed_checks.is_empty()
+        || !site.failing_plugins.is_empty()
+        || site.error.is_some()
 }
 
 impl SiteFilter {

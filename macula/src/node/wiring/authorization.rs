@@ -131,6 +131,7 @@ impl Authorization {
 fn is_newcomer(config: &Config, data: &DataDir) -> bool {
     config.security.policy_from_mesh
         && !config.node.isolated
+        && !config.bootstrap.enrol_in_background
         && MeshFiles::of(data.path()).used_ticket().is_some()
         && !data.peers_file().exists()
 }

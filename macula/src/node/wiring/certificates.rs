@@ -51,7 +51,7 @@ impl Certificates {
             }));
         }
         let settings = CertificateSettings {
-            name: config.node.name.clone(),
+            name: config.enrolment_name(),
             realms: config.node.realms.clone(),
             lifetime: config.security.certificate_life,
             renewal_grace: config.security.renewal_grace,

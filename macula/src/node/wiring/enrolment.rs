@@ -62,6 +62,9 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
         !files.is_member() || !(files.is_ticket_spent(ticket.id()) || config.node.isolated)
     };
     let Some(ticket) = ticket.filter(is_new) else { return Ok(()) };
+    if is_deferred(config, Some(data)) {
+        return Ok(());
+    }
     let own = credentials::identity(&credentials, Some(data))?;
     // With a shared configuration, the issuer sees its own ticket.
     if files.is_member() && ticket.issuer().id == own.id() {
@@ -79,7 +82,7 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
     };
     let enrol = async {
         let _stop = stop.clone().drop_guard();
-        enrol_guarded(&files, &own, ticket, &config.node.name, &guard, || seed_addrs(config)).await
+        enrol_guarded(&files, &own, ticket, &config.enrolment_name(), &guard, || seed_addrs(config)).await
     };
     let ((), outcome) = tokio::join!(boxed(serve), enrol);
     match outcome {
@@ -92,6 +95,13 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
         }
         outcome => Ok(outcome.map(|()| first_seeds::save(&files, ticket))?),
     }
+}
+
+/// Returns whether the node runs without the certificate for which it has a ticket. It must then admit no other node.
+pub(crate) fn is_deferred(config: &Config, data: Option<&DataDir>) -> bool {
+    config.bootstrap.enrol_in_background
+        && config.bootstrap.ticket.is_some()
+        && data.is_some_and(|data| !MeshFiles::of(data.path()).is_member())
 }
 
 /// Returns the evidence that this node is a copy of another. Blocks on disk I/O.

@@ -50,6 +50,8 @@ pub(crate) struct SiteKeeper {
     /// Wakes the task after a change from another source than the membership or the certificates.
     pub(crate) changed: Notify,
     pub(crate) queries: Semaphore,
+    /// The status of each site by its name, if `fleet.monitor` is set.
+    pub(crate) statuses: Mutex<Vec<(String, roster::SiteStatus)>>,
 }
 
 impl SiteKeeper {
@@ -73,6 +75,7 @@ impl SiteKeeper {
             file,
             maps_port: config.node.port_mapping,
             changed: Notify::new(),
+            statuses: Mutex::default(),
             queries: Semaphore::new(QUERIES_MAX),
         };
         drop(keeper.updated());

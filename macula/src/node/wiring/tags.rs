@@ -4,6 +4,7 @@ use macula_config::check;
 use macula_membership::names::NAME_TAG;
 use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags, tiers_tag};
 use macula_proto::NETWORK_TAG;
+use macula_proto::sort::CollectTree as _;
 
 use crate::config::{Config, ConfigError, Origin, Tag};
 use crate::node::core::Core;
@@ -65,6 +66,9 @@ pub(crate) fn apply(
     let gateway =
         current.get(GATEWAY_TAG).cloned().or_else(|| core.transport.as_quic().map(|_| String::new()));
     gateway.into_iter().for_each(|value| _ = add(&mut tags, GATEWAY_TAG, value));
+    if let Some(member) = core.scope.as_ref().filter(|it| it.is_certified && !tags.contains_key(NAME_TAG)) {
+        add(&mut tags, NAME_TAG, member.scope.name().to_owned());
+    }
     if !can_vote && core.scope.is_none() {
         add(&mut tags, NO_VOTE_TAG, String::new());
     }
@@ -167,7 +171,7 @@ fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) 
 }
 
 pub(crate) fn to_map(tags: &[Tag]) -> Tags {
-    tags.iter().map(|tag| (tag.name.clone(), tag.value.clone())).collect()
+    tags.iter().map(|tag| (tag.name.clone(), tag.value.clone())).collect_tree()
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use macula_membership::names::{check_name, claimed_name, configured_tags};
 use macula_membership::{Member, MemberState, Tags};
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, UnixMillis};
 use macula_transport::is_global;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,8 @@ pub struct SiteReport {
     pub clients: u64,
     /// Number of messages in the site's list of losses.
     pub lost_messages: u64,
+    /// Seconds from the last message of the site's MQTT clients to the answer. `None` if there was none since its start.
+    pub quiet_secs: Option<u64>,
 }
 
 /// The overall health of a site, without the reason.
@@ -53,6 +56,35 @@ pub enum SiteHealth {
     Degraded,
     /// A check has failed.
     Unhealthy,
+}
+
+/// A site's condition, with a grace period that makes it suitable for alerts. Later variants are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum SiteStatus {
+    /// The site is online, and has reported no problem.
+    Healthy,
+    /// A health check warns, or one of the site's nodes is offline.
+    Degraded,
+    /// A health check has failed.
+    Unhealthy,
+    /// The site has been silent for `fleet.offline_after`.
+    Offline,
+    /// This node has lost all its sites at once.
+    CutOff,
+}
+
+impl SiteStatus {
+    /// Returns the status in lower case, such as `cut_off`.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unhealthy => "unhealthy",
+            Self::Offline => "offline",
+            Self::CutOff => "cut_off",
+        }
+    }
 }
 
 /// The total size of several backlogs. A message counts once for each subscription that waits for it.
@@ -159,7 +191,7 @@ impl Roster {
         gone: &BTreeMap<NodeId, MemberState>,
         now: UnixMillis,
     ) {
-        let present: BTreeMap<NodeId, &Member> = present.into_iter().map(|it| (it.id(), it)).collect();
+        let present: BTreeMap<NodeId, &Member> = present.into_iter().map(|it| (it.id(), it)).collect_tree();
         present.keys().for_each(|id| _ = entry(&mut self.entries, *id));
         self.entries
             .retain(|id, entry| entry.is_enrolled || present.contains_key(id) || gone.contains_key(id));

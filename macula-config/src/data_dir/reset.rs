@@ -1,0 +1,39 @@
+//! Returns a data directory to the state of a node that has never run.
+
+use std::{fs, io};
+
+use super::DataDir;
+
+/// The entries that a node creates, apart from its key and its users. An operator may keep other files beside them.
+const NAMES: &str = "assignment.json durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
+    groups.backed-up groups.redb https-rsa.pem https.pem last-good links members mesh node.name notices peers.json plugins \
+    policy.awaited policy.deployed port restored.json routing.table saved-config.json scope.json sessions.json sites.json \
+    state.blobs state.redb state.role tokens.json users.made";
+
+/// The extensions of the files that accompany such an entry.
+const COMPANIONS: [&str; 7] = [".copy", ".damaged", ".journal", ".made", ".new", ".reserve", ".stamp"];
+
+impl DataDir {
+    /// Deletes the node's key, certificate, messages and saved settings, so that each copy of the disk becomes a new node.
+    ///
+    /// # Errors
+    /// Fails if an entry cannot be deleted. The key goes last, so no new node inherits the others.
+    pub fn reset(&self) -> io::Result<()> {
+        for names in [NAMES, "node.key"] {
+            for entry in fs::read_dir(self.path())? {
+                let entry = entry?;
+                let found = entry.file_name().to_string_lossy().into_owned();
+                let mut endings = names.split(' ').filter_map(|name| found.strip_prefix(name));
+                if endings
+                    .any(|ending| ending.is_empty() || COMPANIONS.iter().any(|it| ending.starts_with(it)))
+                {
+                    match entry.file_type()?.is_dir() {
+                        true => fs::remove_dir_all(entry.path())?,
+                        false => fs::remove_file(entry.path())?,
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

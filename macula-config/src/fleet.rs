@@ -1,0 +1,326 @@
+//! The fleet file, which has the settings and MQTT users of all sites. docs/PROVISIONING.md describes it.
+//!
+//! ```
+//! use macula_config::fleet::FleetFile;
+//!
+//! let text = "[all]\nnode.metered = false\n[group.vans]\nsites = ['van-*']\nnode.metered = true";
+//! let file = FleetFile::parse("fleet.toml", text)?;
+//! assert_eq!(file.values_for("van-7").settings["node.metered"], "true");
+//! assert_eq!(file.values_for("shop").settings["node.metered"], "false");
+//! # Ok::<(), macula_config::ConfigErrors>(())
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use macula_membership::names::check_name;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::schema::key::raw;
+use crate::source::{line_of, read_text};
+use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, Origin, Raw, Value};
+
+/// The keys that a site keeps to itself: its consent, and what would cut it off or rename it.
+const SITE_KEYS: [&str; 6] = [
+    "admin.remote",
+    "forward.remote_additions",
+    "node.isolated",
+    "scope.enabled",
+    "scope.name",
+    "scope.name_from",
+];
+
+/// The beginnings of the hashes that `mosquitto_passwd` writes.
+const HASH_PREFIXES: [&str; 3] = ["$6$", "$7$", "$argon2id$"];
+
+/// A valid fleet file. It has no `Debug`, because it may contain passwords.
+#[derive(Clone, Default)]
+pub struct FleetFile {
+    /// In order of increasing precedence.
+    sections: Vec<Section>,
+}
+
+/// The part of a [`FleetFile`] that applies to one site.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SiteValues {
+    /// The value of each configuration key, as TOML.
+    pub settings: BTreeMap<String, String>,
+    /// The passwords of each user, separated by a space. Only hashes can be told apart in this form.
+    pub users: BTreeMap<String, String>,
+}
+
+/// The passwords of a user in one section.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct UserEntry {
+    /// The section, such as `site.van`.
+    pub section: String,
+    /// The user's name.
+    pub name: String,
+    /// Up to two passwords or [hashes](is_hash). An empty list removes the user of a wider section.
+    pub passwords: Vec<String>,
+    /// The position of the value in the file.
+    pub span: Range<usize>,
+}
+
+#[derive(Clone, Default)]
+struct Section {
+    /// The names of its sites. A final `*` matches any ending.
+    sites: Vec<String>,
+    settings: Vec<Entry>,
+    users: Vec<UserEntry>,
+}
+
+/// Returns whether a password is given as its hash.
+pub fn is_hash(password: &str) -> bool {
+    HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
+}
+
+/// Reads the text of a fleet file, in any encoding that a configuration file may have.
+///
+/// # Errors
+/// [`ConfigError::Unreadable`] if the file is missing, larger than 1 MiB or not text.
+pub fn read(path: &Path) -> Result<String, ConfigError> {
+    read_text(path).map_err(|cause| ConfigError::Unreadable { path: path.into(), cause })
+}
+
+impl FleetFile {
+    /// Parses and validates `text`. `path` names it in errors.
+    ///
+    /// # Errors
+    /// Returns each mistake with its line.
+    pub fn parse(path: &str, text: &str) -> Result<Self, ConfigErrors> {
+        let mut parser = Parser {
+            path: Arc::new(path.into()),
+            line_ends: text.match_indices('\n').map(|(at, _)| at).collect(),
+            defaults: Config::default(),
+            errors: Vec::new(),
+        };
+        let document = DeTable::parse(text).map_err(|error| {
+            let line = line_of(text, error.span().map_or(0, |span| span.start));
+            let origin = Origin::File { path: parser.path.clone(), line };
+            // The usual advice would quote the line, which may have a password.
+            ConfigErrors(vec![ConfigError::Syntax { origin, cause: error.message().into() }])
+        })?;
+        let sections = parser.sections(document.get_ref());
+        if parser.errors.is_empty() { Ok(Self { sections }) } else { Err(ConfigErrors(parser.errors)) }
+    }
+
+    /// Returns the values of a site. For the empty name, these are the values of `[all]`.
+    pub fn values_for(&self, site: &str) -> SiteValues {
+        let site = site.to_ascii_lowercase();
+        let is_match =
+            |name: &String| name.strip_suffix('*').map_or(*name == site, |start| site.starts_with(start));
+        let mut values = SiteValues::default();
+        for section in self.sections.iter().filter(|section| section.sites.iter().any(is_match)) {
+            for Entry { key, value, .. } in &section.settings {
+                values.settings.insert(key.name.into(), value.to_string());
+            }
+            for user in &section.users {
+                match user.passwords.is_empty() {
+                    true => values.users.remove(&user.name),
+                    false => values.users.insert(user.name.clone(), user.passwords.join(" ")),
+                };
+            }
+        }
+        values
+    }
+
+    /// Returns the names of sites that the file mentions, in lower case. A final `*` stands for any ending.
+    pub fn site_names(&self) -> Vec<&str> {
+        self.sections.iter().flat_map(|section| &section.sites).map(String::as_str).collect()
+    }
+
+    /// Returns the users of all sections, in the order of the file.
+    pub fn users(&self) -> Vec<&UserEntry> {
+        let mut users: Vec<_> = self.sections.iter().flat_map(|section| &section.users).collect();
+        macula_proto::sort::by_key(&mut users, |user| user.span.start);
+        users
+    }
+}
+
+type Item<'a> = Spanned<DeValue<'a>>;
+
+struct Parser {
+    path: Arc<PathBuf>,
+    line_ends: Vec<usize>,
+    defaults: Config,
+    errors: Vec<ConfigError>,
+}
+
+impl Parser {
+    fn sections(&mut self, document: &DeTable<'_>) -> Vec<Section> {
+        for (name, item) in document {
+            if !["all", "group", "site"].contains(&&**name.get_ref()) {
+                self.fault(item, "expected a section `[all]`, `[group.NAME]` or `[site.NAME]`");
+            }
+        }
+        let mut sections = Vec::new();
+        if let Some(item) = document.get("all") {
+            sections.push(Section { sites: vec!["*".into()], ..self.section("all", item) });
+        }
+        for (name, item) in self.members(document.get("group")) {
+            if item.get_ref().get("sites").is_none() {
+                self.fault(item, "a group needs a list such as `sites = [\"van-*\"]`");
+            }
+            sections.push(self.section(&format!("group.{name}"), item));
+        }
+        for (name, item) in self.members(document.get("site")) {
+            if let Err(why) = check_name(name) {
+                self.fault(item, &format!("not the name of a site: {why}"));
+            }
+            let section = self.section(&format!("site.{name}"), item);
+            sections.push(Section { sites: vec![name.to_ascii_lowercase()], ..section });
+        }
+        sections
+    }
+
+    fn section(&mut self, title: &str, table: &Item<'_>) -> Section {
+        let mut section = Section::default();
+        for (name, item) in self.members(Some(table)) {
+            match name {
+                "sites" if title.starts_with("group.") => section.sites = self.site_names(item),
+                "users" => {
+                    for (name, item) in self.members(Some(item)) {
+                        let passwords = self.passwords(item);
+                        section.users.push(UserEntry {
+                            section: title.into(),
+                            name: name.into(),
+                            passwords,
+                            span: item.span(),
+                        });
+                    }
+                }
+                _ if item.get_ref().is_table() => {
+                    for (field, item) in self.members(Some(item)) {
+                        section.settings.extend(self.setting(&format!("{name}.{field}"), item));
+                    }
+                }
+                _ => section.settings.extend(self.setting(name, item)),
+            }
+        }
+        section
+    }
+
+    /// Returns the entries of a table in the order of the file.
+    fn members<'a, 'i>(&mut self, table: Option<&'a Item<'i>>) -> Vec<(&'a str, &'a Item<'i>)> {
+        let Some(table) = table else { return Vec::new() };
+        let DeValue::Table(entries) = table.get_ref() else {
+            self.fault(table, "expected a section, or keys such as `users.NAME`");
+            return Vec::new();
+        };
+        let mut members: Vec<_> = entries.iter().map(|(name, item)| (&**name.get_ref(), item)).collect();
+        macula_proto::sort::by_key(&mut members, |(_, item)| item.span().start);
+        members
+    }
+
+    fn site_names(&mut self, item: &Item<'_>) -> Vec<String> {
+        let is_valid =
+            |name: &String| name == "*" || check_name(name.strip_suffix('*').unwrap_or(name)).is_ok();
+        let names = strings(item).filter(|names| names.iter().all(is_valid));
+        if names.is_none() {
+            self.fault(item, "expected a list of the sites' names, each of which may end with `*`");
+        }
+        names.iter().flatten().map(|name| name.to_ascii_lowercase()).collect()
+    }
+
+    fn passwords(&mut self, item: &Item<'_>) -> Vec<String> {
+        let passwords = strings(item).filter(|all| all.len() <= 2 && !all.iter().any(String::is_empty));
+        if passwords.is_none() {
+            self.fault(
+                item,
+                "expected a password in quotes, or a list of two; a name with a dot needs quotes too",
+            );
+        }
+        passwords.unwrap_or_default()
+    }
+
+    fn setting(&mut self, key: &str, item: &Item<'_>) -> Option<Entry> {
+        let origin = self.origin(item);
+        let written = raw(item.get_ref());
+        match self.defaults.parse(key, &written, origin.clone()) {
+            Err(ConfigError::Unknown { key, hint, .. }) => {
+                self.errors.push(ConfigError::Unknown { key, origin, hint })
+            }
+            Err(error) => self.errors.push(error),
+            Ok(_) if SITE_KEYS.contains(&key) || self.defaults.check_savable(key).is_err() => {
+                self.fault(item, &format!("`{key}` can only be set at the site itself"));
+            }
+            Ok(entry) => match (entry.key.kind, &entry.value, &written) {
+                (Kind::Path, Value::Text(_), Raw::Text(path)) if !path.starts_with('/') => {
+                    self.fault(item, &format!("`{key}` names a file at the site, and must begin with `/`"));
+                }
+                _ => return Some(entry),
+            },
+        }
+        None
+    }
+
+    fn fault(&mut self, item: &Item<'_>, fault: &str) {
+        self.errors.push(ConfigError::Fleet { origin: self.origin(item), fault: fault.into() });
+    }
+
+    fn origin(&self, item: &Item<'_>) -> Origin {
+        let line = 1 + self.line_ends.partition_point(|end| *end < item.span().start);
+        Origin::File { path: self.path.clone(), line }
+    }
+}
+
+/// Returns a string or a list of strings as a list.
+fn strings(item: &Item<'_>) -> Option<Vec<String>> {
+    match item.get_ref() {
+        DeValue::String(text) => Some(vec![text.to_string()]),
+        DeValue::Array(items) => items.iter().map(|item| item.get_ref().as_str().map(String::from)).collect(),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_overrides_later_groups_which_override_earlier_ones_and_all() {
+        let text = "[site.Van-1]\nrouting.k = 4\nusers.a = []\n\
+                    [group.z]\nsites = ['van-*']\nrouting.k = 5\nusers.b = ['x', 'y']\n\
+                    [group.a]\nsites = ['van-1', 'van-2']\nrouting.k = 6\n\
+                    [all.routing]\nk = 7\n[all.users]\na = 'p'";
+        let file = FleetFile::parse("f", text).unwrap();
+        let [first, second, third, shop] =
+            ["van-1", "VAN-2", "van-3", "shop"].map(|site| file.values_for(site));
+        assert_eq!(
+            [&first, &second, &third, &shop].map(|it| &it.settings["routing.k"]),
+            ["4", "6", "5", "7"]
+        );
+        assert_eq!(first.users, [("b".into(), "x y".into())].into());
+        assert_eq!(shop.users, [("a".into(), "p".into())].into());
+    }
+
+    #[test]
+    fn a_mistake_names_its_line_and_no_password() {
+        for (line, cause) in [
+            ("scope.exprot = ['a']", "did you mean `scope.export`"),
+            ("scope.export = ['a/#/b']", "`scope.export`"),
+            ("admin.remote = 'change'", "site itself"),
+            ("node.name = 'a'", "site itself"),
+            ("gateway.users_file = 'users'", "must begin with `/`"),
+            ("users.a = secret", "not valid TOML"),
+            ("users.a.b = 'secret'", "needs quotes"),
+            ("users = 'secret'", "users.NAME"),
+            ("user.a = 'secret'", "unknown key"),
+            ("[sites.van]", "[site.NAME]"),
+            ("[site.'van-*']", "not the name"),
+            ("[group.vans]", "needs a list"),
+        ] {
+            let error = FleetFile::parse("f", &format!("[all]\n\n{line}\n")).err().expect(line).to_string();
+            assert!(
+                error.starts_with("f:3: ") && error.contains(cause) && !error.contains("secret"),
+                "{error}"
+            );
+        }
+    }
+}

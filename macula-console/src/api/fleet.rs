@@ -1,0 +1,107 @@
+//! The fleet file, the sites' parts of it, and the enrolment of boards.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The applied fleet file. Body of `PUT /v1/fleet`, and response to `GET /v1/fleet`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Fleet {
+    /// The file, with a hash in the place of each password.
+    pub text: String,
+    /// A number that grows with each change, or 0 if no file was applied. With 0 in a request, the node chooses it.
+    #[serde(default)]
+    pub version: u64,
+    /// Sites try settings that have failed again when this number changes.
+    #[serde(default)]
+    pub attempt: u64,
+    /// Number of sites per stage, or 0 for all at once. No stage starts after a failure.
+    #[serde(default)]
+    pub batch: u64,
+}
+
+/// A site's part of the fleet file. Body of `PUT /v1/assignment`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Assignment {
+    /// The file's version. A site refuses a lower one than it has.
+    pub(crate) version: u64,
+    /// The file's attempt.
+    pub(crate) attempt: u64,
+    /// The value of each configuration key, as TOML.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// The password hashes of each user.
+    pub(crate) users: BTreeMap<String, String>,
+}
+
+/// Response to `GET /v1/assignment` and `PUT /v1/assignment`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AssignmentStatus {
+    /// The version of the file that has last changed the site.
+    pub(crate) version: u64,
+    /// A hash of the site's part, or empty if it has none.
+    pub(crate) digest: String,
+    /// Whether that part is in force.
+    pub(crate) state: SettingsState,
+    /// The reason for a refusal or a rollback.
+    pub(crate) problem: Option<String>,
+    /// Whether the site has received the retained values that the servers hold for its scope.
+    pub(crate) has_retained_values: bool,
+}
+
+/// Whether a site's part of the fleet file is in force.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SettingsState {
+    /// The site has yet to get it, or to confirm it.
+    #[default]
+    Pending,
+    /// It is in force.
+    Current,
+    /// The site does not allow it, cannot use it, or was changed by hand since.
+    Refused,
+    /// The site has undone the settings, and does not try them again.
+    RolledBack,
+}
+
+impl SettingsState {
+    /// Returns whether the state is `Refused` or `RolledBack`.
+    pub const fn is_failure(self) -> bool {
+        matches!(self, Self::Refused | Self::RolledBack)
+    }
+}
+
+/// Body of `POST /v1/fleet/tickets`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct FleetInvite {
+    /// Lifetime in milliseconds.
+    pub expires_ms: u64,
+    /// Whether each board waits for an operator's approval.
+    #[serde(default)]
+    pub needs_approval: bool,
+    /// Whether the ticket stays valid when this node is restored.
+    #[serde(default)]
+    pub survives_restore: bool,
+}
+
+/// A board that needs an operator's decision. An element of `GET /v1/fleet/boards`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct WaitingBoard {
+    /// Node id.
+    pub id: String,
+    /// The name that it asks for.
+    pub name: String,
+    /// The source of its last request.
+    pub address: String,
+    /// Time of that request in Unix milliseconds.
+    pub asked_ms: u64,
+    /// Whether another site has the name. Otherwise the board only lacks an approval.
+    pub is_name_taken: bool,
+}

@@ -1,0 +1,150 @@
+//! Puts a site's part of the fleet file into force, as saved configuration values and lines of the users file.
+//!
+//! The change is an ordinary remote one, with its consent and its trial. `assignment.json` records which keys and users
+//! came from the file, so that they go when it no longer has them, and so that failed settings are not tried again.
+
+use std::collections::BTreeMap;
+
+use macula::Node;
+use macula::config::{ConfigEdit, Origin};
+use serde::{Deserialize, Serialize};
+
+use crate::answer::{Document, json};
+use crate::api::{Assignment, AssignmentStatus, ErrorCode, SettingsState};
+use crate::failure::Failure;
+use crate::input::Body;
+use crate::reconfigure;
+use crate::request::Request;
+use crate::rollout::files;
+
+const FILE: &str = "assignment.json";
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    version: u64,
+    /// The digest of the last assignment that was carried out to its end.
+    digest: String,
+    /// `None` while the settings are being changed.
+    attempt: Option<u64>,
+    settings: BTreeMap<String, String>,
+    /// The keys that the file no longer has, and that had a saved value.
+    removed_keys: Vec<String>,
+    users: Vec<String>,
+    /// The reason why the settings could not be changed.
+    refusal: Option<String>,
+}
+
+pub(crate) async fn status(request: Request) -> Document<AssignmentStatus> {
+    let _assigning = request.shared.assigning.lock().await;
+    json(files::load::<Record>(&request.node, FILE).status(&request.node))
+}
+
+pub(crate) async fn apply(
+    request: Request,
+    Body(assignment): Body<Assignment>,
+) -> Document<AssignmentStatus> {
+    let _assigning = request.shared.assigning.lock().await;
+    let node = &request.node;
+    let mut record: Record = files::load(node, FILE);
+    if assignment.version < record.version {
+        return Err(Failure::new(ErrorCode::Conflict, "it has a newer version of the file than this server"));
+    }
+    let has_new_settings =
+        record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
+    let users = record.begin(node, &assignment, has_new_settings);
+    files::save(node, FILE, &record)?;
+
+    // A withdrawn password must go even if the settings fail.
+    if let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) {
+        gateway.set_user_hashes(&users).map_err(|error| Failure::new(ErrorCode::Conflict, error))?;
+    }
+    record.users.retain(|user| assignment.users.contains_key(user));
+    if has_new_settings {
+        record.refusal = record.change_settings(&request).await.err();
+    }
+    record.attempt = Some(assignment.attempt);
+    record.digest = assignment.digest();
+    files::save(node, FILE, &record)?;
+    json(record.status(node))
+}
+
+impl Record {
+    /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
+    fn begin(
+        &mut self,
+        node: &Node,
+        assignment: &Assignment,
+        has_new_settings: bool,
+    ) -> Vec<(String, String)> {
+        self.version = assignment.version;
+        self.digest.clear();
+        if has_new_settings {
+            self.attempt = None;
+            self.removed_keys
+                .extend(std::mem::replace(&mut self.settings, assignment.settings.clone()).into_keys());
+            self.removed_keys.retain(|key| !assignment.settings.contains_key(key) && is_saved(node, key));
+        }
+        self.users.retain(|user| !assignment.users.contains_key(user));
+        self.users.extend(assignment.users.keys().cloned());
+        self.users
+            .iter()
+            .map(|user| (user.clone(), assignment.users.get(user).cloned().unwrap_or_default()))
+            .collect()
+    }
+
+    async fn change_settings(&self, request: &Request) -> Result<(), String> {
+        let node = &request.node;
+        let edit = self.missing_changes(node);
+        // Even an empty change clears the warning about an earlier rollback.
+        reconfigure::edit(request, edit).await.map_err(|failure| failure.into_info().message)?;
+        match self.needs_restart(node) {
+            true => node.operator().restart().map_err(|why| format!("it cannot restart: {why}")),
+            false => Ok(()),
+        }
+    }
+
+    fn missing_changes(&self, node: &Node) -> ConfigEdit {
+        let differs = |(key, text): &(&String, &String)| {
+            !node
+                .operator()
+                .get_config_at_next_start(key)
+                .is_ok_and(|entry| entry.value.to_string() == **text)
+        };
+        let removals = ConfigEdit::unset(self.removed_keys.iter().filter(|key| is_saved(node, key)));
+        ConfigEdit::save(self.settings.iter().filter(differs)).and(removals)
+    }
+
+    fn needs_restart(&self, node: &Node) -> bool {
+        let operator = node.operator();
+        self.settings.keys().chain(&self.removed_keys).any(|key| {
+            let next = operator.get_config_at_next_start(key);
+            next.is_ok_and(|next| !next.runtime && operator.config().get(key) != Ok(next.value))
+        })
+    }
+
+    fn status(&self, node: &Node) -> AssignmentStatus {
+        let operator = node.operator();
+        // Read before the values, since a rollback ends the trial.
+        let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
+        let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
+            (None, _) if !is_pending => (SettingsState::Current, None),
+            (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
+            (None, None) => (SettingsState::Pending, None),
+            (Some(key), None) => match operator.config_rollback() {
+                Some(rollback) => (SettingsState::RolledBack, Some(rollback)),
+                None => (SettingsState::Refused, Some(format!("`{key}` was changed at the site"))),
+            },
+        };
+        AssignmentStatus {
+            version: self.version,
+            digest: self.digest.clone(),
+            state,
+            problem,
+            has_retained_values: operator.has_scope_values(),
+        }
+    }
+}
+
+fn is_saved(node: &Node, key: &str) -> bool {
+    node.operator().get_config_at_next_start(key).is_ok_and(|entry| entry.origin == Origin::Saved)
+}

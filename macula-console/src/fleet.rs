@@ -1,0 +1,122 @@
+//! Handlers for the fleet file and for the enrolment of boards, at a server.
+
+use std::time::Duration;
+
+use macula::NodeId;
+use macula::mesh::{BoardDecision, FleetTerms, Invite};
+use macula_proto::report;
+
+use crate::answer::{Document, json};
+use crate::api::{self, ErrorCode};
+use crate::failure::Failure;
+use crate::input::{Body, Path};
+use crate::request::Request;
+
+/// Minimum length of the start of a board's id.
+const ID_CHARS_MIN: usize = 8;
+
+pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
+    json(request.shared.rollout.fleet())
+}
+
+pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {
+    let operator = request.node.operator();
+    if !operator.mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
+        let hint = "run the command at a server; `macula_ctl fleet init` sets one up";
+        return Err(
+            Failure::new(ErrorCode::Conflict, "this node does not hold its mesh's key").hint(Some(hint))
+        );
+    }
+    if let Some(version) = request.shared.rollout.replace(&request.node, fleet)? {
+        let user = &request.caller.name;
+        report!(
+            operator.admin_events(),
+            Info,
+            "fleet_applied",
+            "applied a fleet file",
+            version = version,
+            user = user
+        );
+    }
+    json(())
+}
+
+pub(crate) async fn invite(
+    request: Request,
+    Body(params): Body<api::FleetInvite>,
+) -> Document<api::IssuedTicket> {
+    let mut terms = FleetTerms::default();
+    terms.needs_approval = params.needs_approval;
+    terms.survives_restore = params.survives_restore;
+    crate::mesh::issue(&request, Invite::new().expires(Duration::from_millis(params.expires_ms)).fleet(terms))
+        .await
+}
+
+pub(crate) async fn waiting(request: Request) -> Document<Vec<api::WaitingBoard>> {
+    let mut boards = Vec::new();
+    for board in request.node.operator().mesh().waiting_boards() {
+        boards.push(api::WaitingBoard {
+            id: board.id.to_string(),
+            name: board.name,
+            address: board.address.to_string(),
+            asked_ms: board.at.0,
+            is_name_taken: board.is_name_taken,
+        });
+    }
+    json(boards)
+}
+
+pub(crate) async fn approve(request: Request, Path(text): Path<String>) -> Document<()> {
+    let mut boards = request.node.operator().mesh().waiting_boards();
+    boards.retain(|it| it.name == text || text.len() >= ID_CHARS_MIN && it.id.to_string().starts_with(&text));
+    let hint = Some("`macula_ctl fleet waiting` lists their names and ids");
+    match &*boards {
+        [] => Err(Failure::not_found(format!("no board `{text}` is waiting")).hint(hint)),
+        [board] => decide(&request, board.id, &board.name, BoardDecision::Approve).await,
+        _ => {
+            Err(Failure::invalid(format!("several boards ask for the name `{text}`: give the id")).hint(hint))
+        }
+    }
+}
+
+pub(crate) async fn replace(request: Request, Path(name): Path<String>) -> Document<()> {
+    let mesh = request.node.operator().mesh();
+    match *mesh.boards_named(&name) {
+        [] => Err(Failure::not_found(format!("no site has the scope `{name}`"))
+            .hint(Some("see `macula_ctl sites`"))),
+        [board] => {
+            decide(&request, board, &mesh.scope_of(&board).unwrap_or(name), BoardDecision::Replace).await
+        }
+        _ => {
+            let hint =
+                "add the new one with `macula_ctl invite --scope`, and then run `macula_ctl sites retire`";
+            Err(Failure::new(ErrorCode::Conflict, format!("the site `{name}` has several boards"))
+                .hint(Some(hint)))
+        }
+    }
+}
+
+pub(crate) async fn keep(request: Request, Path(name): Path<String>) -> Document<()> {
+    let replaced = request.node.operator().mesh().replaced_boards();
+    match replaced.iter().find(|(_, scope)| scope.eq_ignore_ascii_case(&name)) {
+        Some((board, name)) => decide(&request, *board, name, BoardDecision::Cancel).await,
+        None => Err(Failure::not_found(format!("the site `{name}` is not marked for replacement"))),
+    }
+}
+
+async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDecision) -> Document<()> {
+    let operator = request.node.operator();
+    operator.mesh().decide(board, name, decision).await?;
+    request.shared.rollout.wake();
+    report!(
+        operator.admin_events(),
+        Info,
+        "board_decided",
+        "recorded a decision about a board",
+        node = board,
+        name = name,
+        decision = format!("{decision:?}").to_lowercase(),
+        user = request.caller.name,
+    );
+    json(())
+}

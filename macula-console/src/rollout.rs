@@ -1,0 +1,267 @@
+//! Brings the fleet file from a server to its sites, and completes the replacement of boards.
+//!
+//! The file is desired state. A site is asked for the digest of its part whenever it appears, and gets that part if the digest
+//! differs. Its certified scope selects the part. The other key holders get the whole file, and do the same.
+
+pub(crate) mod files;
+mod plan;
+mod request;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::BASE32_NOPAD;
+use macula::config::fleet::{FleetFile, is_hash};
+use macula::{Node, NodeId, WeakNode};
+use macula_proto::erase::boxed;
+use parking_lot::Mutex;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use self::plan::{Plan, RequestError, Step};
+use crate::api::{Assignment, AssignmentStatus, Fleet, SettingsState};
+use crate::failure::Failure;
+use crate::fields::now_ms;
+
+const FLEET_FILE: &str = "fleet.json";
+const PROGRESS_FILE: &str = "fleet-sites.json";
+const ASSIGNMENT_ROUTE: &str = "/v1/assignment";
+
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval between checks of the boards that replace others.
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Time by which a site's version may be ahead of this clock, and still raise the next one.
+const VERSION_LEAD_MAX_MS: u64 = 100 * 365 * 86_400_000;
+
+pub(crate) struct Rollout {
+    node: WeakNode,
+    desired: Mutex<DesiredState>,
+    /// Ends the rest of a node that has had neither a file nor a board to replace.
+    has_work: Notify,
+}
+
+#[derive(Default)]
+struct DesiredState {
+    fleet: Fleet,
+    file: FleetFile,
+    sites: Plan,
+    servers: Plan,
+    has_unsaved_reports: bool,
+}
+
+impl Assignment {
+    /// Returns a hash of everything but the version, so that a change for other sites does not concern this one.
+    pub(crate) fn digest(&self) -> String {
+        let content = serde_json::to_vec(&Self { version: 0, ..self.clone() }).expect("the keys are strings");
+        BASE32_NOPAD.encode(&Sha256::digest(content)[..15])
+    }
+}
+
+impl Rollout {
+    pub(crate) fn open(node: &Node) -> Arc<Self> {
+        let mut desired = DesiredState::default();
+        let fleet: Fleet = files::load(node, FLEET_FILE);
+        match FleetFile::parse(FLEET_FILE, &fleet.text) {
+            Ok(file) => desired = DesiredState { fleet, file, ..desired },
+            Err(error) => {
+                tracing::warn!(%error, "the sites keep their settings until a fleet file is applied again")
+            }
+        }
+        for (id, reported) in files::load::<Vec<(String, AssignmentStatus)>>(node, PROGRESS_FILE) {
+            if let Ok(id) = id.parse() {
+                desired.sites.sites.entry(id).or_default().reported = reported;
+            }
+        }
+        Arc::new(Self { node: node.downgrade(), desired: desired.into(), has_work: Notify::new() })
+    }
+
+    pub(crate) fn fleet(&self) -> Fleet {
+        self.desired.lock().fleet.clone()
+    }
+
+    /// Stores a file and returns its version, unless this node has that version or a later one.
+    pub(crate) fn replace(&self, node: &Node, mut fleet: Fleet) -> Result<Option<u64>, Failure> {
+        let file = FleetFile::parse("text", &fleet.text).map_err(Failure::invalid)?;
+        if file.users().iter().any(|user| !user.passwords.iter().all(|password| is_hash(password))) {
+            return Err(Failure::invalid("a password is not hashed; `macula_ctl fleet apply` does that"));
+        }
+        let desired = &mut *self.desired.lock();
+        if fleet.version == 0 {
+            // This node may have been restored, and its clock may be behind.
+            let reported = desired.sites.sites.values().map(|site| site.reported.version);
+            let highest = reported
+                .filter(|it| *it < now_ms() + VERSION_LEAD_MAX_MS)
+                .fold(desired.fleet.version, u64::max);
+            fleet.version = highest.saturating_add(1).max(now_ms());
+        } else if fleet.version <= desired.fleet.version {
+            return Ok(None);
+        }
+        files::save(node, FLEET_FILE, &fleet)?;
+        desired.fleet = fleet;
+        desired.file = file;
+        for plan in [&mut desired.sites, &mut desired.servers] {
+            plan.sites.values_mut().for_each(plan::SiteProgress::outdate);
+        }
+        self.wake();
+        Ok(Some(desired.fleet.version))
+    }
+
+    /// Returns a node's state with the reason for a failure, or `None` if no file applies to it.
+    pub(crate) fn state_of(&self, node: &Node, id: NodeId) -> Option<(SettingsState, Option<String>)> {
+        let desired = self.desired.lock();
+        if desired.fleet.version == 0 {
+            return None;
+        }
+        match desired.sites.sites.get(&id).or(desired.servers.sites.get(&id)) {
+            Some(site) => Some(site.state()),
+            None => scope_of(node, &id).map(|_| (SettingsState::Pending, None)),
+        }
+    }
+
+    pub(crate) fn wake(&self) {
+        self.has_work.notify_one();
+    }
+
+    pub(crate) async fn run(self: Arc<Self>) {
+        let has_replacements =
+            self.node.upgrade().is_some_and(|it| !it.operator().mesh().replaced_boards().is_empty());
+        if self.desired.lock().fleet.version == 0 && !has_replacements {
+            self.has_work.notified().await;
+        }
+        let review = async {
+            while self.node.upgrade().map(|node| self.review(&node)).is_some() {
+                sleep(REVIEW_INTERVAL).await;
+            }
+        };
+        let replace = async {
+            while let Some(node) = self.node.upgrade() {
+                self.replace_boards(node).await;
+                sleep(REPLACEMENT_INTERVAL).await;
+            }
+        };
+        tokio::join!(review, replace);
+    }
+
+    /// Applies the membership, and starts the requests that are due.
+    fn review(self: &Arc<Self>, node: &Node) {
+        let desired = &mut *self.desired.lock();
+        if desired.fleet.version == 0 {
+            return;
+        }
+        let (sites, servers) = desired.observe(node);
+        let batch = usize::try_from(desired.fleet.batch).unwrap_or(usize::MAX);
+        for (id, step) in desired.sites.steps(Instant::now(), batch, &sites) {
+            let scope = scope_of(node, &id).filter(|_| step == Step::Assign);
+            let body = scope.and_then(|scope| {
+                serde_json::to_vec(&assignment(&desired.fleet, &desired.file, &scope)).ok()
+            });
+            tokio::spawn(boxed(self.clone().request_site(node.clone(), id, body)));
+        }
+        for (id, _) in desired.servers.steps(Instant::now(), 0, &servers) {
+            tokio::spawn(boxed(self.clone().send_file(node.clone(), id, desired.fleet.clone())));
+        }
+        if desired.has_unsaved_reports {
+            let reports: Vec<_> =
+                desired.sites.sites.iter().map(|(id, it)| (id.to_string(), &it.reported)).collect();
+            desired.has_unsaved_reports = files::save(node, PROGRESS_FILE, &reports).is_err();
+        }
+    }
+
+    async fn request_site(self: Arc<Self>, node: Node, id: NodeId, body: Option<Vec<u8>>) {
+        let response = request::send(&node, id, ASSIGNMENT_ROUTE, body).await.and_then(|body| {
+            let status: AssignmentStatus =
+                serde_json::from_slice(&body).map_err(|_| RequestError::Unreachable)?;
+            let problem = status.problem.as_deref().map(request::printable);
+            Ok(AssignmentStatus { digest: request::printable(&status.digest), problem, ..status })
+        });
+        let desired = &mut *self.desired.lock();
+        if let Some(site) = desired.sites.sites.get_mut(&id) {
+            desired.has_unsaved_reports |= response.as_ref().is_ok_and(|status| *status != site.reported);
+            site.on_response(Instant::now(), response);
+        }
+    }
+
+    async fn send_file(self: Arc<Self>, node: Node, id: NodeId, fleet: Fleet) {
+        let sent = request::send(&node, id, "/v1/fleet", serde_json::to_vec(&fleet).ok()).await;
+        let status = AssignmentStatus {
+            digest: fleet.version.to_string(),
+            state: SettingsState::Current,
+            ..Default::default()
+        };
+        if let Some(server) = self.desired.lock().servers.sites.get_mut(&id) {
+            server.on_response(Instant::now(), sent.map(|_| status));
+        }
+    }
+
+    /// Retires each marked board whose successor has its settings and the scope's retained values.
+    async fn replace_boards(&self, node: Node) {
+        let mesh = node.operator().mesh();
+        for (old, name) in mesh.replaced_boards() {
+            let is_ready = |id: &NodeId| {
+                *id != old
+                    && node.members().iter().any(|member| member.id() == *id)
+                    && self.state_of(&node, *id).is_none_or(|(state, _)| state == SettingsState::Current)
+            };
+            let Some(new) = mesh.boards_named(&name).into_iter().find(is_ready) else { continue };
+            let answer = request::send(&node, new, ASSIGNMENT_ROUTE, None).await.unwrap_or_default();
+            if serde_json::from_slice::<AssignmentStatus>(&answer)
+                .is_ok_and(|status| status.has_retained_values)
+                && let Err(error) = node.operator().replace_site(old, new).await
+            {
+                tracing::warn!(%name, %error, "could not retire a replaced board; retrying");
+            }
+        }
+    }
+}
+
+impl DesiredState {
+    /// Updates the plans, and returns the sites in the order of their names, and the other servers.
+    fn observe(&mut self, node: &Node) -> (Vec<NodeId>, Vec<NodeId>) {
+        let mut instances = HashMap::new();
+        for member in node.members().iter() {
+            instances.insert(member.id(), member.instance);
+            if scope_of(node, &member.id()).is_some() {
+                self.sites.sites.entry(member.id()).or_default();
+            }
+        }
+        let mut sites = Vec::new();
+        self.sites.sites.retain(|id, site| {
+            let Some(scope) = scope_of(node, id) else { return false };
+            if site.wanted.is_empty() {
+                site.wanted = assignment(&self.fleet, &self.file, &scope).digest();
+            }
+            site.set_instance(instances.get(id).copied());
+            sites.push((scope, *id));
+            true
+        });
+        macula_proto::sort::by(&mut sites, Ord::cmp);
+        let mut servers = node.operator().mesh().info().map(|mesh| mesh.holders).unwrap_or_default();
+        servers.retain(|id| *id != node.node_id());
+        self.servers.sites.retain(|id, _| servers.contains(id));
+        for id in &servers {
+            let server = self.servers.sites.entry(*id).or_default();
+            server.wanted = self.fleet.version.to_string();
+            server.set_instance(instances.get(id).copied());
+        }
+        (sites.into_iter().map(|(_, id)| id).collect(), servers)
+    }
+}
+
+/// Returns the certified scope of another node.
+fn scope_of(node: &Node, id: &NodeId) -> Option<String> {
+    node.operator().mesh().scope_of(id).filter(|_| *id != node.node_id())
+}
+
+fn assignment(fleet: &Fleet, file: &FleetFile, scope: &str) -> Assignment {
+    let values = file.values_for(scope);
+    Assignment {
+        version: fleet.version,
+        attempt: fleet.attempt,
+        settings: values.settings,
+        users: values.users,
+    }
+}

@@ -1,0 +1,189 @@
+//! `fleet diff` and `fleet apply`.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use hyper::Method;
+use macula::config::fleet::{self, FleetFile, SiteValues, UserEntry, is_hash};
+use macula_console::api::{Fleet, SettingsState, Site};
+use macula_gateway::UsersFile;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::ROUTE;
+use crate::cli::FleetApply;
+use crate::client::Client;
+use crate::commands::sites::{settings_problems, settings_word};
+use crate::error::{CliError, Kind};
+use crate::output::{self, count};
+
+pub(super) const SITES_ROUTE: &str = "/v1/sites?cached=true";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Maximum number of sites that are named for one change.
+const NAMED_MAX: usize = 8;
+
+/// A file that is ready to be applied, with the one that it replaces.
+pub(super) struct Update {
+    fleet: Fleet,
+    old: FleetFile,
+    new: FleetFile,
+}
+
+pub(super) async fn diff(client: &Client, file: &Path) -> Result<(), CliError> {
+    let update = Update::read(client, file).await?;
+    let changes = update.changes(&client.get::<Vec<Site>>(SITES_ROUTE).await?);
+    output::one(&json!({ "changes": changes }), || describe(&changes))
+}
+
+pub(super) async fn apply(client: &Client, args: &FleetApply) -> Result<(), CliError> {
+    let mut update = Update::read(client, &args.file).await?;
+    let changes = update.changes(&client.get::<Vec<Site>>(SITES_ROUTE).await?);
+    update.fleet.batch = args.batch.map_or(0, u64::from);
+    update.fleet.attempt += u64::from(args.retry);
+    update.send(client).await?;
+    if output::is_human_readable() {
+        output::say(&describe(&changes));
+    }
+
+    let deadline = Instant::now() + args.wait;
+    let mut sites: Vec<Site> = client.get(SITES_ROUTE).await?;
+    // A site leaves the mesh for a moment when it restarts.
+    let awaited: Vec<String> =
+        sites.iter().filter(|site| site.state == "alive").map(|site| site.id.clone()).collect();
+    let progress = crate::commands::progress("waiting for the sites");
+    loop {
+        sleep(POLL_INTERVAL).await;
+        sites = client.get(SITES_ROUTE).await?;
+        let is_pending =
+            |site: &Site| site.settings == Some(SettingsState::Pending) && awaited.contains(&site.id);
+        let has_stopped = args.batch.is_some() && !settings_problems(&sites).is_empty();
+        if has_stopped || !sites.iter().any(is_pending) || Instant::now() >= deadline {
+            progress.finish_and_clear();
+            return report(&sites);
+        }
+    }
+}
+
+fn report(sites: &[Site]) -> Result<(), CliError> {
+    let mut states = BTreeMap::<&str, usize>::new();
+    for state in sites.iter().filter_map(|site| site.settings) {
+        *states.entry(settings_word(state)).or_default() += 1;
+    }
+    let counts: String = states.iter().map(|(state, number)| format!(", {number} {state}")).collect();
+    let summary = format!("applied to {}{counts}", count(states.values().sum::<usize>(), "site"));
+    match &*settings_problems(sites) {
+        [] => output::done(
+            &json!({ "current": states.get("current").unwrap_or(&0), "pending": states.get("pending").unwrap_or(&0) }),
+            &summary,
+        ),
+        problems => Err(CliError::new(Kind::CheckFailed, format!("{summary}\n{}", problems.join("\n")))),
+    }
+}
+
+impl Update {
+    /// Reads and checks a file, and hashes its passwords.
+    pub(super) async fn read(client: &Client, path: &Path) -> Result<Self, CliError> {
+        let name = path.display().to_string();
+        let mut text = fleet::read(path).map_err(|error| invalid(&error))?;
+        let written = parse(&name, &text)?;
+        // An emptied file would remove every user.
+        if written.site_names().is_empty() {
+            return Err(invalid(&format!(
+                "{name} has no section; to remove all settings and users, write `[all]`"
+            )));
+        }
+        let mut fleet: Fleet = client.get(ROUTE).await?;
+        let old = parse("the applied file", &fleet.text)?;
+        let known = old.users();
+        for user in written.users().into_iter().rev() {
+            let hashes = hashes_of(user, &known);
+            if let Err(error) = UsersFile::check(&user.name, &hashes.join(" ")) {
+                return Err(invalid(&format!("{name}:{}: {error}", text[..user.span.start].lines().count())));
+            }
+            text.replace_range(user.span.clone(), &Value::from(hashes).to_string());
+        }
+        let new = parse(&name, &text)?;
+        fleet.text = text;
+        fleet.version = 0;
+        Ok(Self { fleet, old, new })
+    }
+
+    pub(super) async fn send(&self, client: &Client) -> Result<(), CliError> {
+        client.send(Method::PUT, ROUTE, &self.fleet).await
+    }
+
+    /// Returns each change with its sites. Those that have yet to enrol appear as the file names them.
+    fn changes(&self, sites: &[Site]) -> BTreeMap<String, Vec<String>> {
+        let mut names: Vec<String> =
+            sites.iter().filter_map(|site| Some(site.scope.as_ref()?.to_lowercase())).collect();
+        for name in self.new.site_names() {
+            if !name.ends_with('*') && !names.iter().any(|known| known == name) {
+                output::say(&format!("note: no site is called `{name}` yet"));
+            }
+        }
+        names.extend([&self.old, &self.new].into_iter().flat_map(FleetFile::site_names).map(String::from));
+        names.sort();
+        names.dedup();
+        let mut changes = BTreeMap::<String, Vec<String>>::new();
+        for name in names {
+            for change in differences(&self.old.values_for(&name), &self.new.values_for(&name)) {
+                changes.entry(change).or_default().push(name.clone());
+            }
+        }
+        changes
+    }
+}
+
+/// Returns the hashes of a user's passwords. An unchanged password keeps its hash, so that its devices stay connected.
+fn hashes_of(user: &UserEntry, known: &[&UserEntry]) -> Vec<String> {
+    let known = known.iter().find(|it| it.section == user.section && it.name == user.name);
+    let hash = |password: &String| match is_hash(password) {
+        true => password.clone(),
+        false => UsersFile::hash(password, known.map_or(&[], |it| &it.passwords)),
+    };
+    user.passwords.iter().map(hash).collect()
+}
+
+fn differences(old: &SiteValues, new: &SiteValues) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (key, value) in &new.settings {
+        match old.settings.get(key) {
+            None => lines.push(format!("+ {key} = {value}")),
+            Some(before) if before != value => lines.push(format!("~ {key} = {value}, was {before}")),
+            Some(_) => {}
+        }
+    }
+    for (user, hashes) in &new.users {
+        match old.users.get(user) {
+            None => lines.push(format!("+ user {user}")),
+            Some(before) if before != hashes => lines.push(format!("~ password of {user}")),
+            Some(_) => {}
+        }
+    }
+    for (old, new, kind) in [(&old.settings, &new.settings, ""), (&old.users, &new.users, "user ")] {
+        lines
+            .extend(old.keys().filter(|name| !new.contains_key(*name)).map(|name| format!("- {kind}{name}")));
+    }
+    lines
+}
+
+fn describe(changes: &BTreeMap<String, Vec<String>>) -> String {
+    let mut lines = Vec::new();
+    for (change, sites) in changes {
+        let (named, others) = sites.split_at(sites.len().min(NAMED_MAX));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        lines.push(format!("{change}\n    at {}{more}", named.join(", ")));
+    }
+    if lines.is_empty() { "no changes".into() } else { lines.join("\n") }
+}
+
+pub(super) fn parse(name: &str, text: &str) -> Result<FleetFile, CliError> {
+    FleetFile::parse(name, text).map_err(|errors| invalid(&errors))
+}
+
+fn invalid(error: &dyn ToString) -> CliError {
+    CliError::usage(error.to_string(), "nothing was changed; docs/PROVISIONING.md describes the file")
+}

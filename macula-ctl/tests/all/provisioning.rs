@@ -1,0 +1,190 @@
+//! `fleet`: sites from one image, and their settings from one file.
+
+#![cfg(unix)]
+
+use std::fs;
+
+use macula_testkit::blocking::wait_until;
+use serde_json::Value;
+
+use crate::gateway::{Device, mqtt};
+use crate::support::{NodeProcess, User};
+
+const FILE: &str = "[all]\ngateway.mqtt = '127.0.0.1:0'\nscope.export = ['meter/#']\nscope.import = ['command/#']\n\
+                    users.sensor = 'old'\n";
+
+/// Runs a command of `fleet` in the home directory, and returns its exit code and its output.
+fn fleet(user: &User, args: &str) -> (i32, String) {
+    let args: Vec<&str> = ["fleet"].into_iter().chain(args.split(' ')).collect();
+    let output = user.command(&args).current_dir(user.home()).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn succeeds(user: &User, args: &str) -> String {
+    let (code, printed) = fleet(user, args);
+    assert_eq!(code, 0, "{args}: {printed}");
+    printed
+}
+
+fn write(user: &User, text: &str) {
+    fs::write(user.home().join("fleet.toml"), text).unwrap();
+}
+
+fn server(user: &User, init: &str) -> NodeProcess {
+    let server = user.start_reserved("node", &[]);
+    write(user, FILE);
+    succeeds(user, init);
+    server
+}
+
+/// Starts the machine `board` from the image, as the site `name`.
+fn board(user: &User, board: &str, name: &str) -> NodeProcess {
+    let image = user.home().join("site.toml");
+    let args = [
+        "start",
+        "--name",
+        board,
+        "--listen",
+        "127.0.0.1:0",
+        "-o",
+        "ndjson",
+        "--config",
+        image.to_str().unwrap(),
+    ];
+    user.launch(board, &args, &[("MACULA_SCOPE_NAME", name)])
+}
+
+fn wait_for_settings(user: &User, expected: &[(&str, usize)]) {
+    user.wait_for(&["sites", "--cached"], &format!("{expected:?}"), |sites| {
+        let count = |state| sites.as_array().unwrap().iter().filter(|site| site["settings"] == state).count();
+        expected.iter().all(|(state, number)| count(*state) == *number)
+    });
+}
+
+fn sensor(user: &User, board: &str, password: &str) -> Option<Device> {
+    let (device, code) = Device::connect(&mqtt(user, board), "sensor", Some(("sensor", password)));
+    (code == 0).then_some(device)
+}
+
+fn wait_for_entries(user: &User, log: &str, text: &str, count: usize) {
+    user.wait_for(&["log", "read", log], text, |entries| entries.to_string().matches(text).count() == count);
+}
+
+fn stop(user: &User, name: &str, node: NodeProcess) {
+    user.json(&["--node", name, "stop"]);
+    node.wait();
+}
+
+#[test]
+fn twenty_clones_catch_up_with_a_change_and_a_new_board_takes_over_its_site() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init");
+    let names: Vec<String> = (0..20).map(|n| format!("s{n}")).collect();
+    let mut boards: Vec<_> = names.iter().map(|name| board(&user, name, name)).collect();
+    wait_for_settings(&user, &[("current", 20)]);
+    names.iter().for_each(|name| sensor(&user, name, "old").unwrap().retain("meter/a", "first-reading"));
+
+    names[15..].iter().zip(boards.split_off(15)).for_each(|(name, node)| stop(&user, name, node));
+    write(
+        &user,
+        &(FILE.replace("'old'", "'new'").replace("'meter/#'", "'meter/#', 'door/#'")
+            + "[site.s1]\nusers.own = 'x'"),
+    );
+    succeeds(&user, "apply --batch 8");
+    wait_for_settings(&user, &[("current", 15), ("pending", 5)]);
+    boards.extend(names[15..].iter().map(|name| board(&user, name, name)));
+    wait_for_settings(&user, &[("current", 20)]);
+    for name in &names {
+        assert!(sensor(&user, name, "old").is_none());
+        sensor(&user, name, "new").unwrap().retain("door/a", "second-reading");
+        assert_eq!(user.json(&["--node", name, "user", "list"]).to_string().contains("own"), name == "s1");
+    }
+    assert!(user.json(&["sites", "--name", "s1"])[0]["last_message_ms"].is_u64());
+    assert!(succeeds(&user, "diff").contains("no changes"));
+    wait_for_entries(&user, "readings", "first-reading", 20);
+    wait_for_entries(&user, "readings", "second-reading", 20);
+
+    let valve = |board: &str, id: &str| {
+        let (mut valve, _) = Device::resume(&mqtt(&user, board), id, Some(("sensor", "new")));
+        valve.subscribe(&format!("command/{id}"));
+        valve
+    };
+    let old = boards.remove(0);
+    let old_id = old.id();
+    drop(["a", "b"].map(|id| valve("s0", id)));
+    user.wait_for(&["outbox"], "the sessions", |all| all.to_string().contains("sites.s0.command"));
+    old.kill();
+    for id in ["a", "b"] {
+        user.ctl(&["publish", &format!("sites/s0/command/{id}"), "open", "--ack"]);
+    }
+    let _spare = board(&user, "spare", "s0");
+    user.wait_for(&["fleet", "waiting"], "the refusal", |waiting| waiting[0]["is_name_taken"] == true);
+    succeeds(&user, "replace s0");
+    user.wait_for(&["sites", "--cached"], "the retirement", |sites| !sites.to_string().contains(&old_id));
+    wait_for_settings(&user, &[("current", 20)]);
+    for id in ["a", "b"] {
+        assert_eq!(valve("spare", id).receive(), (format!("command/{id}"), "open".into()));
+    }
+    for node in ["spare", "node"] {
+        let has_both = |values: &Value| values.to_string().matches("-reading").count() == 2;
+        user.wait_for(&["--node", node, "retained", "sites/s0/#"], "the old board's values", has_both);
+    }
+}
+
+#[test]
+fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
+    let user = User::new();
+    let _server = server(&user, "init --approval");
+    assert!(succeeds(&user, "init").contains("kept site.toml"));
+    user.json(&["config", "set", "gateway.mqtt", "127.0.0.1:0", "fleet.offline_after", "1s"]);
+    let van = board(&user, "van", "van");
+    user.wait_for(&["fleet", "waiting"], "the request", |waiting| waiting[0]["name"] == "van");
+    Device::connect(&mqtt(&user, "van"), "early", None).0.retain("meter/a", "early-reading");
+    let _stranger = user.start("stranger", &[]);
+    assert_ne!(user.ctl(&["--node", "stranger", "join", &van.addr()]).code(), 0);
+    succeeds(&user, "approve van");
+    wait_for_settings(&user, &[("current", 1)]);
+    wait_for_entries(&user, "readings", "early-reading", 1);
+    wait_for_entries(&user, "audit", "board_decided", 1);
+    wait_for_entries(&user, "audit", "PUT /v1/assignment", 1);
+
+    let status_becomes = |status: &str| {
+        let (mut dashboard, _) = Device::connect(&mqtt(&user, "node"), "dashboard", None);
+        dashboard.subscribe("$SYS/sites/van");
+        wait_until(status, || dashboard.packet().ends_with(status.as_bytes()));
+    };
+    assert!((0..3).all(|_| sensor(&user, "van", "wrong").is_none()));
+    assert!(user.ctl(&["--node", "van", "health"]).stdout().contains("locked out"));
+    status_becomes("degraded");
+
+    // Without the policy, this file would take the operator's rights away.
+    fs::write(user.home().join("closed.toml"), "[all_nodes]\nsubscribe = ['a']").unwrap();
+    let harmful = format!(
+        "security.policy_from_mesh = false\nsecurity.policy_file = '{}/closed.toml'\n",
+        user.home().display()
+    );
+    write(&user, &format!("{FILE}{harmful}"));
+    fleet(&user, "apply --wait 1s");
+    wait_for_settings(&user, &[("rolled_back", 1)]);
+    write(&user, &format!("{FILE}{harmful}users.second = 'x'"));
+    assert_eq!(fleet(&user, "apply").0, 1);
+    assert_eq!(user.json(&["--node", "van", "events"]).to_string().matches("config_rolled_back").count(), 1);
+    write(&user, &format!("{FILE}forward.services = ['ssh=127.0.0.1:22']"));
+    assert!(fleet(&user, "apply").1.contains("van has refused its settings"));
+    write(&user, FILE);
+    succeeds(&user, "apply");
+    assert!(!user.json(&["--node", "van", "user", "list"]).to_string().contains("second"));
+
+    let id = van.id();
+    stop(&user, "van", van);
+    status_becomes("offline");
+    assert_eq!(fleet(&user, "reset --node van").0, 2);
+    let reset = user.json(&["--node", "van", "fleet", "reset", "--yes"]);
+    let mut left: Vec<_> = fs::read_dir(reset["data_dir"].as_str().unwrap())
+        .unwrap()
+        .map(|it| it.unwrap().file_name())
+        .collect();
+    left.sort();
+    assert_eq!(left, ["lock", "users"]);
+    assert_ne!(board(&user, "van", "shop").id(), id);
+}

@@ -1,0 +1,113 @@
+//! Publishes a node's administrative changes and its health, if `fleet.report` is set.
+
+use std::time::Duration;
+
+use macula_membership::EventError;
+use macula_proto::erase::boxed;
+use macula_proto::spelling::canonical;
+use macula_pubsub::Payload;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::diagnostics::{NodeEvents, Verdict};
+use crate::{Error, Node, Publish, WeakNode};
+
+/// The events that make up the audit trail.
+const AUDITED: [&str; 16] = [
+    "board_decided",
+    "config_changed",
+    "config_rolled_back",
+    "durable_changed",
+    "fleet_applied",
+    "group_change_requested",
+    "node_certified",
+    "node_readmitted",
+    "node_revoked",
+    "node_started",
+    "plugin_deployed",
+    "policy_deployed",
+    "remote_change",
+    "service_connected",
+    "site_retired",
+    "user_changed",
+];
+
+/// Interval between evaluations of the node's health, and between attempts to publish.
+const INTERVAL: Duration = Duration::from_secs(15);
+
+/// Time for which a message waits for its subscribers. The outbox has it by then.
+const ACK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The topic level that takes the place of a scope's name for a node without one.
+const UNSCOPED: &str = "$server";
+
+impl Node {
+    pub(crate) fn start_reporting(&self) {
+        if self.operator().config().fleet.report {
+            let audit = boxed(publish_audit_trail(self.downgrade(), self.operator().events()));
+            let health = boxed(publish_health(self.downgrade()));
+            for task in [audit, health] {
+                self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(task)));
+            }
+        }
+    }
+}
+
+/// Returns the pattern that matches the reports of all sites about their health.
+pub(super) fn health_pattern(node: &Node) -> String {
+    format!("{}.*.{}", canonical(&node.operator().config().scope.prefix), canonical("$fleet/health"))
+}
+
+async fn publish_audit_trail(node: WeakNode, mut events: NodeEvents) {
+    loop {
+        let mut entry = match events.recv().await {
+            Ok(event) if AUDITED.contains(&event.name) => {
+                let mut entry = json!({ "event": event.name, "fields": {} });
+                for (name, value) in &event.fields {
+                    entry["fields"][name] = value.as_str().into();
+                }
+                entry
+            }
+            Err(EventError::Closed) => return,
+            Ok(_) => continue,
+            Err(_) => json!({ "event": "events_missed" }),
+        };
+        let Some(running) = node.upgrade() else { return };
+        entry["node"] = running.node_id().to_string().into();
+        let node = node.clone();
+        // The log keeps few events, so the next one must not wait for the uplink.
+        tokio::spawn(boxed(running.closed().run_until_cancelled_owned(async move {
+            while let Err(error) = publish(&node, "audit", &entry).await {
+                tracing::debug!(%error, "could not publish an entry of the audit trail; retrying");
+                sleep(INTERVAL).await;
+            }
+        })));
+    }
+}
+
+async fn publish_health(node: WeakNode) {
+    let mut published = None;
+    loop {
+        sleep(INTERVAL).await;
+        let Some(checks) = node.upgrade().map(|node| node.health_now().checks) else { return };
+        let mut problems = json!({});
+        for check in checks.iter().filter(|check| check.verdict != Verdict::Ok) {
+            problems[check.name] =
+                if check.verdict == Verdict::Warning { "warning" } else { "failure" }.into();
+        }
+        if published.as_ref() != Some(&problems) && publish(&node, "health", &problems).await.is_ok() {
+            published = Some(problems);
+        }
+    }
+}
+
+async fn publish(node: &WeakNode, subject: &str, content: &Value) -> Result<(), Error> {
+    let node = node.upgrade().ok_or(Error::Closed)?;
+    let site = match node.operator().scope() {
+        Some(scope) => scope.prefix().to_string(),
+        None => format!("{}.{}", canonical(&node.operator().config().scope.prefix), canonical(UNSCOPED)),
+    };
+    let topic = format!("{site}.{}.{subject}", canonical("$fleet")).parse()?;
+    let payload = Payload::new(content.to_string()).content_type("application/json");
+    node.publish_acknowledged(Publish::to(topic, payload), ACK_TIMEOUT).await.map(drop)
+}
