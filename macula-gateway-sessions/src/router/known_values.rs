@@ -3,8 +3,9 @@
 //! A subscriber has the result of its own lookup, or the last retained message that was routed after it. Only this
 //! gateway's monotonic clock orders these events.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
+use std::ops::Range;
 use std::time::Duration;
 
 use macula::pubsub::{RetainedEntry, RetainedLookup};
@@ -23,6 +24,9 @@ const PUBLISHERS_MAX: usize = 16_384;
 
 /// Maximum number of incomplete lookups that are recorded.
 const INCOMPLETE_LOOKUPS_MAX: usize = 16_384;
+
+/// Maximum number of lookups whose beginnings are recorded.
+const SLOW_LOOKUPS_MAX: usize = 1_024;
 
 /// Minimum interval between resets, each of which costs a lookup for every pattern.
 const RESET_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -47,6 +51,8 @@ pub(crate) struct KnownValues {
     publishers: HashSet<NodeId>,
     /// The times of the first lookups that were incomplete, in order. Later ones find the values that a site holds.
     incomplete_lookups: Vec<Instant>,
+    /// The latest lookups that have overlapped other events, in the order of their ends.
+    slow_lookups: VecDeque<Range<Instant>>,
     last_event: Instant,
     last_reset: Instant,
     backlog_began_at: Instant,
@@ -125,6 +131,7 @@ impl KnownValues {
             topics: HashMap::new(),
             publishers: HashSet::new(),
             incomplete_lookups: Vec::new(),
+            slow_lookups: VecDeque::new(),
             last_event: now,
             last_reset: now,
             backlog_began_at: now,
@@ -222,8 +229,15 @@ impl KnownValues {
     }
 
     /// Records the values that a new subscription receives, and returns the time of its lookup.
-    pub(super) fn looked_up(&mut self, found: &RetainedLookup) -> Instant {
+    pub(super) fn looked_up(&mut self, found: &RetainedLookup, began_at: Instant) -> Instant {
+        let is_slow = self.last_event > began_at;
         let now = self.now();
+        if is_slow {
+            if self.slow_lookups.len() >= SLOW_LOOKUPS_MAX {
+                self.slow_lookups.pop_front();
+            }
+            self.slow_lookups.push_back(began_at..now);
+        }
         if found.failed > 0 && self.incomplete_lookups.len() < INCOMPLETE_LOOKUPS_MAX {
             self.incomplete_lookups.push(now);
         }
@@ -299,7 +313,11 @@ impl KnownValues {
             return false;
         }
         if since_lookup.is_none() {
-            return is_lookup_stale;
+            // A message that arrives during a lookup follows its result, or replaces it.
+            let index = self.slow_lookups.binary_search_by_key(&looked_up_at, |lookup| lookup.end);
+            let is_during_lookup =
+                index.ok().zip(last).is_some_and(|(at, last)| self.slow_lookups[at].contains(&last.at));
+            return is_lookup_stale && !(was_routed && is_during_lookup);
         }
         !was_routed
     }

@@ -56,8 +56,9 @@ impl LookUps {
         let find = || async {
             let _running = turns.running.lock().await;
             *turns.next.lock() = Arc::default();
+            let began_at = known_values.lock().now();
             let found = look_up().await?;
-            let looked_up_at = known_values.lock().looked_up(&found);
+            let looked_up_at = known_values.lock().looked_up(&found, began_at);
             self.recent.lock().insert(pattern.clone());
             let RetainedLookup { values: mut messages, mut deferred, failed, .. } = found;
             deferred.retain(|value| !is_hidden(value.topic(), pattern));
