@@ -244,7 +244,7 @@ impl Parser {
         let written = raw(item.get_ref());
         match self.defaults.parse(key, &written, origin.clone()) {
             Err(ConfigError::Unknown { key, hint, .. }) => {
-                self.errors.push(ConfigError::Unknown { key, origin, hint })
+                self.errors.push(ConfigError::Unknown { key, origin, hint });
             }
             Err(error) => self.errors.push(error),
             Ok(_) if SITE_KEYS.contains(&key) || self.defaults.check_savable(key).is_err() => {

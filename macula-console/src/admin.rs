@@ -1,8 +1,6 @@
 //! Binds the admin socket and serves it until the node closes.
 
-use std::io;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::Extension;
@@ -15,81 +13,9 @@ use tokio_util::task::TaskTracker;
 
 use crate::caller::Caller;
 use crate::listener::SocketListener;
-use crate::routes::Shared;
+use crate::shared::Shared;
 use crate::sys::{Listener, SocketFile, listen};
-use crate::{remote, routes, socket_links};
-
-/// An error from opening the admin socket or the HTTP listener.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum AdminError {
-    /// Another process already serves this socket.
-    #[error("{}: another node is listening on this socket", .0.display())]
-    InUse(PathBuf),
-    /// The socket could not be created.
-    #[error("{}: {cause}", path.display())]
-    Io {
-        /// Path of the socket.
-        path: PathBuf,
-        /// The underlying error.
-        cause: io::Error,
-    },
-    /// The address in `admin.http` could not be bound.
-    #[error("`admin.http`: {addr}: {cause}")]
-    Http {
-        /// The configured address.
-        addr: SocketAddr,
-        /// The underlying error.
-        cause: io::Error,
-    },
-    /// The HTTPS certificate could not be loaded.
-    #[error("`admin.https_cert_file`: {0}")]
-    Https(String),
-}
-
-type SetLog = dyn Fn(&str) -> Result<(), String> + Send + Sync;
-
-type LastLines = dyn Fn() -> Vec<String> + Send + Sync;
-
-type LinesAfter = dyn Fn(u64) -> (Vec<String>, u64) + Send + Sync;
-
-/// Hooks through which the admin API controls the process that hosts the node.
-#[derive(Clone)]
-pub struct Control {
-    pub(crate) stop: CancellationToken,
-    pub(crate) set_log: Arc<SetLog>,
-    pub(crate) last_lines: Arc<LastLines>,
-    pub(crate) lines_after: Option<Arc<LinesAfter>>,
-}
-
-impl Control {
-    /// Creates the hooks.
-    ///
-    /// `stop` is cancelled when a client requests a shutdown, which the process must then perform. `set_log`
-    /// changes the log level or returns an error message.
-    pub fn new(
-        stop: CancellationToken,
-        set_log: impl Fn(&str) -> Result<(), String> + Send + Sync + 'static,
-    ) -> Self {
-        Self { stop, set_log: Arc::new(set_log), last_lines: Arc::new(Vec::<String>::new), lines_after: None }
-    }
-
-    /// Lets operators follow the log. `lines_after` takes a number of lines to skip since the start of the process. It returns
-    /// those of the later ones that it still has, and the number of all lines so far.
-    #[must_use]
-    pub fn with_live_log(
-        self,
-        lines_after: impl Fn(u64) -> (Vec<String>, u64) + Send + Sync + 'static,
-    ) -> Self {
-        Self { lines_after: Some(Arc::new(lines_after)), ..self }
-    }
-
-    /// Sets the source of the recent log lines that bug reports include. By default there are none.
-    #[must_use]
-    pub fn with_log(self, last_lines: impl Fn() -> Vec<String> + Send + Sync + 'static) -> Self {
-        Self { last_lines: Arc::new(last_lines), ..self }
-    }
-}
+use crate::{AdminError, Control, remote, routes, socket_links};
 
 /// The admin API of one node, served on its admin socket and on the address in `admin.http`.
 ///

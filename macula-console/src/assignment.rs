@@ -21,6 +21,8 @@ const FILE: &str = "assignment.json";
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
+    /// The id of the node that has written the record.
+    node: String,
     version: u64,
     /// The digest of the last assignment that was carried out to its end.
     digest: String,
@@ -36,7 +38,7 @@ struct Record {
 
 pub(crate) async fn status(request: Request) -> Document<AssignmentStatus> {
     let _assigning = request.shared.assigning.lock().await;
-    json(files::load::<Record>(&request.node, FILE).status(&request.node))
+    json(Record::load(&request.node).status(&request.node))
 }
 
 pub(crate) async fn apply(
@@ -45,7 +47,7 @@ pub(crate) async fn apply(
 ) -> Document<AssignmentStatus> {
     let _assigning = request.shared.assigning.lock().await;
     let node = &request.node;
-    let mut record: Record = files::load(node, FILE);
+    let mut record = Record::load(node);
     if assignment.version < record.version {
         return Err(Failure::new(ErrorCode::Conflict, "it has a newer version of the file than this server"));
     }
@@ -69,6 +71,19 @@ pub(crate) async fn apply(
 }
 
 impl Record {
+    /// Reads the record. A card that was reset has kept only its users.
+    fn load(node: &Node) -> Self {
+        let record: Self = files::load(node, FILE);
+        let node = node.node_id().to_string();
+        if record.node == node { record } else { Self { node, users: record.users, ..Self::default() } }
+    }
+
+    /// Returns a user of the file that the gateway lacks.
+    fn missing_user(&self, node: &Node) -> Option<&String> {
+        let present = node.operator().gateway()?.users().ok()?;
+        self.users.iter().find(|user| !present.contains(user))
+    }
+
     /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
     fn begin(
         &mut self,
@@ -127,7 +142,12 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => (SettingsState::Current, None),
+            (None, _) if !is_pending => match self.missing_user(node) {
+                Some(user) => {
+                    (SettingsState::Refused, Some(format!("the user `{user}` was removed at the site")))
+                }
+                None => (SettingsState::Current, None),
+            },
             (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
             (None, None) => (SettingsState::Pending, None),
             (Some(key), None) => match operator.config_rollback() {

@@ -16,17 +16,13 @@ use crate::request::Request;
 const ID_CHARS_MIN: usize = 8;
 
 pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
+    check_server(&request)?;
     json(request.shared.rollout.fleet())
 }
 
 pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {
     let operator = request.node.operator();
-    if !operator.mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
-        let hint = "run the command at a server; `macula_ctl fleet init` sets one up";
-        return Err(
-            Failure::new(ErrorCode::Conflict, "this node does not hold its mesh's key").hint(Some(hint))
-        );
-    }
+    check_server(&request)?;
     if let Some(version) = request.shared.rollout.replace(&request.node, fleet)? {
         let user = &request.caller.name;
         report!(
@@ -119,4 +115,14 @@ async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDec
         user = request.caller.name,
     );
     json(())
+}
+
+fn check_server(request: &Request) -> Result<(), Failure> {
+    if !request.node.operator().mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
+        let hint = "run the command at a server; `macula_ctl fleet init` sets one up";
+        return Err(
+            Failure::new(ErrorCode::Conflict, "this node does not hold its mesh's key").hint(Some(hint))
+        );
+    }
+    Ok(())
 }

@@ -29,7 +29,7 @@ use crate::caller::{Access, Caller};
 use crate::failure::Failure;
 use crate::older_sites::Safeguard;
 use crate::remote::USER_HEADER;
-use crate::routes::{self, Shared};
+use crate::shared::Shared;
 
 /// The only request headers that are passed on.
 const REQUEST_HEADERS: [&str; 5] =
@@ -120,7 +120,7 @@ fn split_path(path: &str) -> Result<(NodeId, &str), Failure> {
 /// Serves the caller locally, so that a loop over all sites need not skip this one.
 fn connect_to_self(shared: Arc<Shared>, node: &Node, caller: Caller) -> DuplexStream {
     let (ours, theirs) = duplex(LOOPBACK_BUFFER_BYTES);
-    let router = routes::router(shared).layer(Extension(caller));
+    let router = (shared.router)(shared).layer(Extension(caller));
     tokio::spawn(boxed(serve_local(Box::new(theirs), (), router, node.closed())));
     ours
 }

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Control;
 use crate::api::{CreateToken, Role};
-use crate::routes::Shared;
+use crate::shared::Shared;
 
 /// A node that serves HTTP on a free loopback port.
 struct Served {

@@ -5,11 +5,12 @@
 //! |---|---|
 //! | [`api`] | JSON types, shared with clients |
 //! | [`selection`] | Selection of a node by name or id prefix, shared with clients |
-//! | `admin`, `with_admin` | Entry points |
+//! | `admin`, `with_admin`, `control`, `error` | Entry points |
 //! | `sys`, `socket_links`, `listener` | The admin socket of each operating system, and the links to it |
 //! | `http` | The HTTP listener, authentication, sessions and tokens |
-//! | `routes`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
+//! | `routes`, `shared`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
 //! | `forward`, `remote` | Requests to and from other nodes |
+//! | `rollout` | The distribution of the fleet file |
 //! | `web`, `live` | The web console's files and live views |
 //! | all others | Handlers, one module per subject |
 //!
@@ -42,7 +43,9 @@ mod caller;
 mod calls;
 mod clients;
 mod config;
+mod control;
 mod durable;
+mod error;
 mod events;
 mod fields;
 mod fleet;
@@ -73,6 +76,7 @@ mod routes;
 pub mod selection;
 mod serve;
 mod services;
+mod shared;
 mod sites;
 mod socket_links;
 mod state;
@@ -82,7 +86,9 @@ mod trace;
 mod web;
 mod with_admin;
 
-pub use admin::{Admin, AdminError, Control};
+pub use admin::Admin;
+pub use control::Control;
+pub use error::AdminError;
 use macula_http::{answer, failure, input};
 #[cfg(windows)]
 pub use sys::pipe;

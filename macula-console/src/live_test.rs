@@ -13,7 +13,8 @@ use tower::ServiceExt as _;
 use super::*;
 use crate::Control;
 use crate::caller::Caller;
-use crate::routes::{Shared, router};
+use crate::routes::router;
+use crate::shared::Shared;
 
 async fn ask(router: &Router, path: &str) -> Response {
     let request = HttpRequest::get(path).body(Body::empty()).unwrap();

@@ -15,7 +15,8 @@ use tower::ServiceExt as _;
 use super::*;
 use crate::Control;
 use crate::caller::Caller;
-use crate::routes::{Shared, router};
+use crate::routes::router;
+use crate::shared::Shared;
 
 /// Validates responses against the OpenAPI document.
 struct Described(Value);

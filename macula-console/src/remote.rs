@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 use crate::api::ErrorCode;
 use crate::caller::Caller;
 use crate::failure::Failure;
-use crate::routes::{self, Shared};
+use crate::shared::Shared;
 
 /// The request header in which a forwarding node names its own caller, percent-encoded.
 pub(crate) const USER_HEADER: &str = "x-macula-user";
@@ -47,7 +47,7 @@ pub(crate) fn serve(shared: &Arc<Shared>, connections: &TaskTracker) {
         let Some(shared) = shared.upgrade() else { return };
         let closed = closed.clone();
         let served = async move {
-            let router = routes::router(shared.clone()).layer(from_fn_with_state(shared, guard));
+            let router = (shared.router)(shared.clone()).layer(from_fn_with_state(shared, guard));
             serve_local(Box::new(stream), peer, router, closed).await;
         };
         connections.spawn_on(boxed(served), &runtime);

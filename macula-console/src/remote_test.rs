@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::Control;
 use crate::caller::RemoteAccess;
+use crate::{Control, routes};
 
 /// A node with its admin API.
 struct Member {

@@ -14,7 +14,7 @@ use macula_http::{ClientUser, ConnectionInfo, Received};
 use crate::caller::Caller;
 use crate::failure::Failure;
 use crate::http::{Cookie, cookie, new_cookie};
-use crate::routes::Shared;
+use crate::shared::Shared;
 
 pub(crate) use macula_http::answer::millis;
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use macula::config::fleet::{FleetFile, is_hash};
+use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::{Node, NodeId, WeakNode};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
@@ -32,7 +33,7 @@ const ASSIGNMENT_ROUTE: &str = "/v1/assignment";
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between checks of the boards that replace others.
-const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(10);
+const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time by which a site's version may be ahead of this clock, and still raise the next one.
 const VERSION_LEAD_MAX_MS: u64 = 100 * 365 * 86_400_000;
@@ -54,10 +55,13 @@ struct DesiredState {
 }
 
 impl Assignment {
-    /// Returns a hash of everything but the version, so that a change for other sites does not concern this one.
+    /// Returns a hash of the settings and one of the users, separated by a dot. A change for other sites affects neither.
     pub(crate) fn digest(&self) -> String {
-        let content = serde_json::to_vec(&Self { version: 0, ..self.clone() }).expect("the keys are strings");
-        BASE32_NOPAD.encode(&Sha256::digest(content)[..15])
+        let hash = |values| {
+            let content = serde_json::to_vec(&(self.attempt, values)).expect("the keys are strings");
+            BASE32_NOPAD.encode(&Sha256::digest(content)[..10])
+        };
+        format!("{}.{}", hash(&self.settings), hash(&self.users))
     }
 }
 
@@ -68,7 +72,7 @@ impl Rollout {
         match FleetFile::parse(FLEET_FILE, &fleet.text) {
             Ok(file) => desired = DesiredState { fleet, file, ..desired },
             Err(error) => {
-                tracing::warn!(%error, "the sites keep their settings until a fleet file is applied again")
+                tracing::warn!(%error, "the sites keep their settings until a fleet file is applied again");
             }
         }
         for (id, reported) in files::load::<Vec<(String, AssignmentStatus)>>(node, PROGRESS_FILE) {
@@ -104,7 +108,7 @@ impl Rollout {
         desired.fleet = fleet;
         desired.file = file;
         for plan in [&mut desired.sites, &mut desired.servers] {
-            plan.sites.values_mut().for_each(plan::SiteProgress::outdate);
+            plan.sites.values_mut().for_each(|site| site.is_planned = false);
         }
         self.wake();
         Ok(Some(desired.fleet.version))
@@ -138,8 +142,9 @@ impl Rollout {
             }
         };
         let replace = async {
+            let mut assigned = Vec::new();
             while let Some(node) = self.node.upgrade() {
-                self.replace_boards(node).await;
+                self.replace_boards(node, &mut assigned).await;
                 sleep(REPLACEMENT_INTERVAL).await;
             }
         };
@@ -197,16 +202,27 @@ impl Rollout {
         }
     }
 
-    /// Retires each marked board whose successor has its settings and the scope's retained values.
-    async fn replace_boards(&self, node: Node) {
-        let mesh = node.operator().mesh();
+    /// Retires each marked board whose successor has its settings and the scope's retained values. `assigned` are the
+    /// successors that may already copy their boards' backlogs.
+    async fn replace_boards(&self, node: Node, assigned: &mut Vec<NodeId>) {
+        let operator = node.operator();
+        let mesh = operator.mesh();
+        let has_sessions =
+            |id| operator.backlogs().iter().any(|it| it.owner == id && it.name == GATEWAY_SUBSCRIPTION);
         for (old, name) in mesh.replaced_boards() {
-            let is_ready = |id: &NodeId| {
-                *id != old
-                    && node.members().iter().any(|member| member.id() == *id)
-                    && self.state_of(&node, *id).is_none_or(|(state, _)| state == SettingsState::Current)
-            };
-            let Some(new) = mesh.boards_named(&name).into_iter().find(is_ready) else { continue };
+            let is_successor =
+                |id: &NodeId| *id != old && node.members().iter().any(|member| member.id() == *id);
+            let Some(new) = mesh.boards_named(&name).into_iter().find(is_successor) else { continue };
+            if has_sessions(old) && !assigned.contains(&new) {
+                let assigning = operator.assign_durable(node.realm(), old, GATEWAY_SUBSCRIPTION, new);
+                assigned.extend(assigning.await.ok().map(|()| new));
+            }
+            // Until a device has subscribed at the new board, only the old one's subscription collects commands.
+            if has_sessions(old) && !has_sessions(new)
+                || self.state_of(&node, new).is_some_and(|(state, _)| state != SettingsState::Current)
+            {
+                continue;
+            }
             let answer = request::send(&node, new, ASSIGNMENT_ROUTE, None).await.unwrap_or_default();
             if serde_json::from_slice::<AssignmentStatus>(&answer)
                 .is_ok_and(|status| status.has_retained_values)
@@ -231,8 +247,8 @@ impl DesiredState {
         let mut sites = Vec::new();
         self.sites.sites.retain(|id, site| {
             let Some(scope) = scope_of(node, id) else { return false };
-            if site.wanted.is_empty() {
-                site.wanted = assignment(&self.fleet, &self.file, &scope).digest();
+            if !site.is_planned {
+                site.plan(assignment(&self.fleet, &self.file, &scope).digest());
             }
             site.set_instance(instances.get(id).copied());
             sites.push((scope, *id));
@@ -244,7 +260,9 @@ impl DesiredState {
         self.servers.sites.retain(|id, _| servers.contains(id));
         for id in &servers {
             let server = self.servers.sites.entry(*id).or_default();
-            server.wanted = self.fleet.version.to_string();
+            if !server.is_planned {
+                server.plan(self.fleet.version.to_string());
+            }
             server.set_instance(instances.get(id).copied());
         }
         (sites.into_iter().map(|(_, id)| id).collect(), servers)

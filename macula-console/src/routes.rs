@@ -11,15 +11,15 @@ use axum::Router;
 use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
-use macula::{Node, WeakNode};
+use macula::Node;
 use macula_http::name_nodes;
 use macula_http::route::{delete, get, patch, post, put};
 
 use crate::access;
-use crate::admin::Control;
 use crate::api::REMOTE_PREFIX;
 use crate::caller::{Access, Caller};
-use crate::calls::{self, CallPartSender};
+use crate::calls;
+use crate::control::Control;
 use crate::failure::Failure;
 use crate::forward::forward;
 use crate::http::{HttpServer, StillAdmitted};
@@ -28,7 +28,8 @@ use crate::listener::restrict_reserve;
 use crate::live::{self, Sources};
 use crate::request::Request;
 use crate::rollout::Rollout;
-use crate::serve::{self, Server};
+use crate::serve;
+use crate::shared::Shared;
 use crate::{
     assignment, authz, clients, config, durable, events, fleet, groups, health, members, mesh, mesh_clients,
     messages, node, openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
@@ -43,23 +44,6 @@ const OPERATOR_READ: Access = Access::OPERATOR_READ;
 const OPERATOR: Access = Access::OPERATOR;
 const LOCAL: Access = Access::LOCAL;
 
-/// State shared by all requests.
-pub(crate) struct Shared {
-    pub(crate) node: WeakNode,
-    request_bytes_max: usize,
-    pub(crate) control: Control,
-    /// Clients that serve a procedure.
-    pub(crate) servers: Arc<IdTable<Arc<Server>>>,
-    /// Calls whose request is streamed in parts.
-    pub(crate) calls: Arc<IdTable<CallPartSender>>,
-    /// Sources of the web console's live views.
-    pub(crate) sources: Sources,
-    pub(crate) http_server: HttpServer,
-    pub(crate) rollout: Arc<Rollout>,
-    /// Locked while this node's part of the fleet file is read or changed.
-    pub(crate) assigning: tokio::sync::Mutex<()>,
-}
-
 impl Shared {
     pub(crate) fn new(node: &Node, control: Control) -> Arc<Self> {
         let servers = IdTable::new();
@@ -69,6 +53,7 @@ impl Shared {
             node: node.downgrade(),
             request_bytes_max: REQUEST_SIZE_FACTOR * node.operator().config().pubsub.payload_bytes_max,
             control,
+            router,
             servers,
             calls,
             sources,

@@ -4,8 +4,9 @@ use std::{fs, io};
 
 use super::DataDir;
 
-/// The entries that a node creates, apart from its key and its users. An operator may keep other files beside them.
-const NAMES: &str = "assignment.json durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
+/// The entries that a node creates, apart from its key, its users and the record of their origin.
+/// An operator may keep other files beside them.
+const NAMES: &str = "durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
     groups.backed-up groups.redb https-rsa.pem https.pem last-good links members mesh node.name notices peers.json plugins \
     policy.awaited policy.deployed port restored.json routing.table saved-config.json scope.json sessions.json sites.json \
     state.blobs state.redb state.role tokens.json users.made";

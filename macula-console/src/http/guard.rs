@@ -18,7 +18,7 @@ use crate::access::{code_caller, token_caller};
 use crate::api::SignedInBy;
 use crate::caller::{Caller, level, unauthorized};
 use crate::failure::Failure;
-use crate::routes::Shared;
+use crate::shared::Shared;
 
 /// Middleware that identifies the caller. Each route checks the access level itself.
 pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {

@@ -28,7 +28,7 @@ use crate::AdminError;
 use crate::api::{self, ErrorCode};
 use crate::caller::unauthorized;
 use crate::failure::Failure;
-use crate::routes::{self, Shared};
+use crate::shared::Shared;
 
 /// Interval between checks for changes to the configuration or certificate.
 const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -223,7 +223,7 @@ impl HttpServer {
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let at = listener.local_addr().map_err(failed)?;
         let stop = node.closed().child_token();
-        let router = routes::router(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
+        let router = (shared.router)(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
         // Start recording now, so that charts have data when the console is opened.
         shared.sources.history.begin(&shared.node);
         let tls = self.tls.clone();

@@ -22,8 +22,10 @@ pub(super) struct Plan {
 
 #[derive(Default)]
 pub(super) struct SiteProgress {
-    /// The digest of the assignment that the site should have, or empty until that is computed.
-    pub(super) wanted: String,
+    /// The digest of the assignment that the site should have.
+    wanted: String,
+    /// Whether `wanted` is from the current file.
+    pub(super) is_planned: bool,
     /// The site's last answer.
     pub(super) reported: AssignmentStatus,
     /// The reason why the site has rejected the last request.
@@ -58,22 +60,40 @@ impl SiteProgress {
             Some(rejection) if self.is_rejection_repeated => {
                 (SettingsState::Refused, Some(rejection.clone()))
             }
-            _ if self.has_assignment() => (self.reported.state, self.reported.problem.clone()),
+            _ if !self.is_planned || self.instance.is_some() && !self.is_fresh => {
+                (SettingsState::Pending, None)
+            }
+            _ if self.has_assignment()
+                || self.has_settings() && self.reported.state == SettingsState::RolledBack =>
+            {
+                (self.reported.state, self.reported.problem.clone())
+            }
             _ => (SettingsState::Pending, None),
         }
     }
 
     fn has_assignment(&self) -> bool {
-        !self.wanted.is_empty() && self.reported.digest == self.wanted
+        self.reported.digest == self.wanted
     }
 
-    /// Starts over for a new version of the file.
-    pub(super) fn outdate(&mut self) {
-        let reported = std::mem::take(&mut self.reported);
+    fn has_settings(&self) -> bool {
+        settings_part(&self.reported.digest) == settings_part(&self.wanted)
+    }
+
+    /// Returns whether later stages must wait. A site that has gone silent may have been cut off by the change.
+    fn holds_up(&self) -> bool {
+        self.is_admitted && !self.has_assignment()
+            || self.has_settings() && self.reported.state != SettingsState::Current
+    }
+
+    /// Starts over for a new version of the file, in which the site's part has the digest `wanted`.
+    pub(super) fn plan(&mut self, wanted: String) {
         *self = Self {
-            reported,
+            is_planned: true,
+            is_admitted: self.holds_up() && settings_part(&wanted) == settings_part(&self.wanted),
+            wanted,
+            reported: std::mem::take(&mut self.reported),
             instance: self.instance,
-            is_fresh: self.is_fresh,
             is_busy: self.is_busy,
             ..Self::default()
         };
@@ -89,7 +109,8 @@ impl SiteProgress {
 
     pub(super) fn on_response(&mut self, now: Instant, response: Result<AssignmentStatus, RequestError>) {
         self.is_busy = false;
-        self.next_request = Some(now + BACKOFF.nth(self.requests / 4));
+        let is_first_answer = response.is_ok() && self.requests == 0;
+        self.next_request = (!is_first_answer).then(|| now + BACKOFF.nth(self.requests / 4));
         self.requests = self.requests.saturating_add(1);
         match response {
             Ok(status) => {
@@ -98,7 +119,7 @@ impl SiteProgress {
                 self.rejection = None;
             }
             Err(RequestError::Rejected(reason)) => {
-                self.is_rejection_repeated = self.rejection.replace(reason).is_some()
+                self.is_rejection_repeated = self.rejection.replace(reason).is_some();
             }
             Err(RequestError::Unreachable) => self.is_fresh = false,
         }
@@ -108,13 +129,9 @@ impl SiteProgress {
 impl Plan {
     /// Returns the requests to send now. A stage has `batch` sites, or all of them if that is 0, in the given `order`.
     pub(super) fn steps(&mut self, now: Instant, batch: usize, order: &[NodeId]) -> Vec<(NodeId, Step)> {
-        // A site that has gone silent in its stage may have been cut off by the change.
-        let holds_up = |site: &SiteProgress| {
-            (site.is_admitted || site.has_assignment()) && site.state().0 != SettingsState::Current
-        };
         let mut places = match batch {
             0 => usize::MAX,
-            _ if self.sites.values().any(holds_up) => 0,
+            _ if self.sites.values().any(SiteProgress::holds_up) => 0,
             batch => batch,
         };
         let requests_max =
@@ -143,6 +160,11 @@ impl Plan {
     }
 }
 
+/// Returns the part of an assignment's digest that does not depend on its users.
+fn settings_part(digest: &str) -> &str {
+    digest.split_once('.').map_or(digest, |(settings, _)| settings)
+}
+
 #[cfg(test)]
 mod tests {
     use SettingsState::{Current, Pending, RolledBack};
@@ -155,7 +177,7 @@ mod tests {
         let mut plan = Plan::default();
         for id in order {
             let site = plan.sites.entry(id).or_default();
-            site.wanted = "new".into();
+            site.plan("new".into());
             site.reported =
                 AssignmentStatus { version: 1, digest: "old".into(), state: Current, ..Default::default() };
             site.set_instance((id != order[0]).then_some(1));
@@ -178,6 +200,17 @@ mod tests {
             rounds.extend(Some(changed).filter(|it| !it.is_empty()));
         }
         rounds
+    }
+
+    #[test]
+    fn a_silent_site_holds_up_the_rollout_until_its_settings_change() {
+        let mut site = SiteProgress::default();
+        site.plan("harmful.users".into());
+        site.is_admitted = true;
+        site.plan("harmful.more-users".into());
+        assert!(site.holds_up());
+        site.plan("corrected.more-users".into());
+        assert!(!site.holds_up());
     }
 
     #[test]

@@ -120,11 +120,15 @@ fn twenty_clones_catch_up_with_a_change_and_a_new_board_takes_over_its_site() {
     let _spare = board(&user, "spare", "s0");
     user.wait_for(&["fleet", "waiting"], "the refusal", |waiting| waiting[0]["is_name_taken"] == true);
     succeeds(&user, "replace s0");
+    user.wait_for(&["sites", "--cached"], "the new board's settings", |sites| {
+        sites.as_array().unwrap().iter().any(|site| site["name"] == "spare" && site["settings"] == "current")
+    });
+    assert_eq!(valve("spare", "a").receive().1, "open");
     user.wait_for(&["sites", "--cached"], "the retirement", |sites| !sites.to_string().contains(&old_id));
     wait_for_settings(&user, &[("current", 20)]);
-    for id in ["a", "b"] {
-        assert_eq!(valve("spare", id).receive(), (format!("command/{id}"), "open".into()));
-    }
+    user.json(&["publish", "sites/s0/command/b", "close", "--ack"]);
+    let mut sleeper = valve("spare", "b");
+    assert_eq!([sleeper.receive().1, sleeper.receive().1], ["open", "close"]);
     for node in ["spare", "node"] {
         let has_both = |values: &Value| values.to_string().matches("-reading").count() == 2;
         user.wait_for(&["--node", node, "retained", "sites/s0/#"], "the old board's values", has_both);
@@ -185,6 +189,13 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
         .map(|it| it.unwrap().file_name())
         .collect();
     left.sort();
-    assert_eq!(left, ["lock", "users"]);
-    assert_ne!(board(&user, "van", "shop").id(), id);
+    assert_eq!(left, ["assignment.json", "lock", "users"]);
+    write(&user, &FILE.replace("users.sensor", "users.other"));
+    succeeds(&user, "apply --wait 1s");
+    let clone = board(&user, "van", "shop");
+    assert_ne!(clone.id(), id);
+    user.wait_for(&["fleet", "waiting"], "the clone's request", |waiting| waiting[0]["name"] == "shop");
+    succeeds(&user, "approve shop");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert!(sensor(&user, "van", "old").is_none());
 }

@@ -3,14 +3,18 @@
 //! An operator, or the subscription's own node, names the successor in an ASSIGN directive. The successor then moves the
 //! subscription as an operator would, once it has one of the same name.
 
+use std::sync::atomic::Ordering::Release;
+
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Access, Action, Name, NodeId, Realm};
 
 use super::announcement::Announcement;
 use super::directives::{Directives, directive};
 use crate::DurableError;
+use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::service::Shared;
 use crate::store::{Destination, node_key};
+use crate::unclaimed::COLLECTION_SECS;
 
 impl Shared {
     /// Lets `successor` take over the subscriptions of `owner` that have this name. Returns the new announcement.
@@ -58,8 +62,14 @@ impl Shared {
     /// Takes over each subscription that is assigned to this node, if this node has one of the same name. Returns the
     /// new announcement.
     pub(crate) fn follow_assignments(&self) -> Option<Announcement> {
-        let assigned = self.pending_assignments().into_iter();
-        let ready = assigned.filter(|(realm, _, name)| self.find_local(realm, name).is_some());
+        let assigned = self.pending_assignments();
+        // A site's new board has yet to meet most clients of the old one.
+        if self.matcher.boundary.0.is_some()
+            && assigned.iter().any(|(_, _, name)| name.as_str() == GATEWAY_SUBSCRIPTION)
+        {
+            self.collection_secs.store(COLLECTION_SECS, Release);
+        }
+        let ready = assigned.into_iter().filter(|(realm, _, name)| self.find_local(realm, name).is_some());
         // A move that is not possible yet, such as that of a running gateway's backlog, is tried again later.
         ready.filter_map(|(realm, owner, name)| self.take_over(&realm, owner, &name).ok()?).last()
     }

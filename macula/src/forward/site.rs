@@ -18,9 +18,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::copy::copy_both_ways;
 use super::departure::Departures;
 use super::pipe::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
+use crate::config::NameSource;
 use crate::config::ServiceSetting;
 use crate::layers::reject_stream;
 use crate::node::wiring::admin::printable;
+use crate::node::wiring::durable::is_chosen_name;
 use crate::{Node, WeakNode};
 
 /// Maximum number of connections to all services. Further ones are refused.
@@ -205,8 +207,19 @@ impl Services {
 }
 
 fn authorize(node: &Node, caller: NodeId, service: &str) -> Result<(), String> {
-    let name = format!("{}.{service}", node.name());
-    let decision = node.inner.authorization.gate.authorize_service(caller, &node.realm(), &name);
+    let decide = |site: String| {
+        let name = format!("{site}.{service}");
+        (node.inner.authorization.gate.authorize_service(caller, &node.realm(), &name), name)
+    };
+    let own = decide(node.name());
+    // A node without a name is listed under its scope. Deny rules apply to both, and grants to that of a fleet's board.
+    let scope = node.inner.core.scope.as_ref().filter(|it| it.is_certified && !is_chosen_name(&node.name()));
+    let is_board = node.operator().config().scope.name_from != NameSource::Node;
+    let (decision, name) = match scope.map(|it| decide(it.scope.name().to_owned())) {
+        _ if matches!(own.0, Err(AdminRefusal::Denied)) => own,
+        Some(listed) if is_board || matches!(listed.0, Err(AdminRefusal::Denied)) => listed,
+        _ => own,
+    };
     decision.map_err(|refusal| match refusal {
         AdminRefusal::NoRight(_) | AdminRefusal::Denied => {
             format!("the policy does not give the caller the right `connect` to `{name}`")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use macula_membership::EventError;
 use macula_proto::erase::boxed;
 use macula_proto::spelling::canonical;
-use macula_pubsub::Payload;
+use macula_pubsub::{MissHandler, Payload};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -109,5 +109,7 @@ async fn publish(node: &WeakNode, subject: &str, content: &Value) -> Result<(), 
     };
     let topic = format!("{site}.{}.{subject}", canonical("$fleet")).parse()?;
     let payload = Payload::new(content.to_string()).content_type("application/json");
-    node.publish_acknowledged(Publish::to(topic, payload), ACK_TIMEOUT).await.map(drop)
+    // The outbox must get the message even if the node has never reached its mesh.
+    let message = Publish::to(topic, payload).local_first(MissHandler::new(|_, _| {}));
+    node.publish_acknowledged(message, ACK_TIMEOUT).await.map(drop)
 }

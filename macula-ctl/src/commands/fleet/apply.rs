@@ -69,7 +69,7 @@ pub(super) async fn apply(client: &Client, args: &FleetApply) -> Result<(), CliE
 
 fn report(sites: &[Site]) -> Result<(), CliError> {
     let mut states = BTreeMap::<&str, usize>::new();
-    for state in sites.iter().filter_map(|site| site.settings) {
+    for state in sites.iter().filter_map(|site| site.scope.as_ref().and(site.settings)) {
         *states.entry(settings_word(state)).or_default() += 1;
     }
     let counts: String = states.iter().map(|(state, number)| format!(", {number} {state}")).collect();
