@@ -1,4 +1,4 @@
-# Builds the image of a node from a checkout, for linux/amd64, linux/arm64 or linux/arm/v7. See docs/INSTALL.md.
+# Builds the image of a node from a checkout, for linux/amd64, linux/arm64 or linux/arm/v7. See docs/how-to/install.md.
 
 # The compiler runs natively and cross-compiles, which is much faster than emulating it. Older versions of buildah leave
 # the platform arguments empty, and build for their own machine.

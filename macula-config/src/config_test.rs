@@ -266,13 +266,16 @@ fn reference_example_equals_defaults() {
 
 #[test]
 fn reference_page_is_up_to_date() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/CONFIGURATION.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
     let page = reference_page();
     if std::env::var_os("MACULA_UPDATE_DOCS").is_some() {
         std::fs::write(path, &page).unwrap();
     }
     let written = std::fs::read_to_string(path).unwrap_or_default();
-    assert!(written == page, "docs/CONFIGURATION.md is out of date: run this test with MACULA_UPDATE_DOCS=1");
+    assert!(
+        written == page,
+        "docs/reference/configuration.md is out of date: run this test with MACULA_UPDATE_DOCS=1"
+    );
 }
 
 #[test]

@@ -13,7 +13,7 @@
 //!  ├── notices                members' certificates and statements of the mesh's authorities
 //!  ├── sites.json             the names of enrolled nodes, and when they were last seen
 //!  ├── scope.json             the nodes of the scope, and the rules that its retained values follow
-//!  ├── mesh/                  the node's certificate in a closed mesh (docs/MESH.md)
+//!  ├── mesh/                  the node's certificate in a closed mesh (docs/reference/mesh.md)
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── fleet.json             the applied fleet file, at a server
 //!  ├── fleet-sites.json       the version of it that each site last had
@@ -22,7 +22,7 @@
 //!  ├── saved-config.json      values saved with `config set --save`, and their trials
 //!  ├── *.copy                 copies of that file, `notices` and `policy.deployed`, for their repair
 //!  ├── last-good/             copies of the configuration file and of restricting files that it names
-//!  ├── tokens.json            hashes of access tokens (docs/CONSOLE.md)
+//!  ├── tokens.json            hashes of access tokens (docs/reference/console.md)
 //!  ├── sessions.json          browser sessions, keyed by cookie hash
 //!  ├── https.pem              the generated HTTPS certificate, if none is configured
 //!  ├── https-rsa.pem          its RSA counterpart, once a gateway client has needed it

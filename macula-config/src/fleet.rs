@@ -1,4 +1,4 @@
-//! The fleet file, which has the settings and MQTT users of all sites. docs/PROVISIONING.md describes it.
+//! The fleet file, which has the settings and MQTT users of all sites. docs/reference/provisioning.md describes it.
 //!
 //! ```
 //! use macula_config::fleet::FleetFile;

@@ -29,7 +29,7 @@ pub const LOADER: PolicyLoader = PolicyLoader {
 
 /// A set of rules that grant rights to principals. Anything not granted is denied.
 ///
-/// docs/POLICY.md describes the file format.
+/// docs/reference/policy.md describes the file format.
 ///
 /// ```
 /// use macula_config::policy::{Permission, Policy};

@@ -144,15 +144,15 @@ schema! {
         /// Whether to ask the local IPv4 router to forward the node's UDP port, by PCP, NAT-PMP or UPnP. This
         /// exposes the node to the internet, so close the mesh first. A mapped address that is not public is advertised
         /// once another member has reached it, and the mapping is removed at shutdown. Requires the
-        /// `port-mapping` feature. See docs/NETWORKS.md.
+        /// `port-mapping` feature. See docs/reference/networks.md.
         port_mapping: bool = Kind::Flag, Some("false"), STARTUP;
 
         /// Whether the node's uplink is metered. The node then sends less while it is idle, and takes a vote, a replica
-        /// or directory records only if no other node can. See docs/NETWORKS.md for the trade-offs.
+        /// or directory records only if no other node can. See docs/reference/networks.md for the trade-offs.
         metered: bool = Kind::Flag, Some("false"), STARTUP;
 
         /// Whether the node neither opens nor accepts connections to other nodes, links or bridges. Use it to inspect a
-        /// restored backup while the original runs. See docs/BACKUP.md.
+        /// restored backup while the original runs. See docs/reference/backup.md.
         isolated: bool = Kind::Flag, Some("false"), STARTUP;
 
         /// Directory for the node's key, saved peers and coordination data. If unset, it is
@@ -177,7 +177,7 @@ schema! {
         /// Certificate chain that the node presents to its peers. If unset, the node generates a self-signed
         /// certificate from its key. This file, `key_file`, `ca_file` and `crl_file` are reloaded when they
         /// change. A running node can switch to another file, but setting or unsetting the key requires a
-        /// restart. See docs/CERTIFICATES.md.
+        /// restart. See docs/reference/certificates.md.
         cert_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// The node's private key (Ed25519, PKCS#8). If unset, it is `node.key` in the data directory. Unless
@@ -219,7 +219,7 @@ schema! {
     }
 
     /// Forwarding of encrypted packets for members that cannot reach each other directly. See
-    /// docs/NETWORKS.md.
+    /// docs/reference/networks.md.
     relay: RelaySection {
         /// Whether this node relays for other members. It can use other relays regardless.
         enabled: bool = Kind::Flag, Some("true"), STARTUP;
@@ -256,7 +256,7 @@ schema! {
         /// Interval between the heartbeats that this node sends to its relays while it is behind a NAT or a firewall.
         /// With a shorter one, the mesh notices sooner that the idle node has failed and publishes the wills of its
         /// devices sooner, and the node sends more. If unset, it is 18 s, or 55 s with `node.metered`. See
-        /// docs/NETWORKS.md.
+        /// docs/reference/networks.md.
         heartbeat_interval: Option<Duration> = duration(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX), None, STARTUP;
     }
 
@@ -456,16 +456,16 @@ schema! {
         /// TOML file with the access policy, which grants the rights to publish, subscribe, call and so on.
         /// Anything that it does not allow is denied, including to this node. If unset, everything is
         /// allowed. The file is reloaded when it changes. If the new version is invalid, the old policy stays
-        /// in force and `macula_ctl status` shows the error. See docs/POLICY.md.
+        /// in force and `macula_ctl status` shows the error. See docs/reference/policy.md.
         policy_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// Whether the node enforces the policy that an operator deploys to the mesh with `macula_ctl authz
-        /// deploy`. That policy then takes the place of `policy_file`. See docs/POLICY.md.
+        /// deploy`. That policy then takes the place of `policy_file`. See docs/reference/policy.md.
         policy_from_mesh: bool = Kind::Flag, Some("false"), Change::Live;
 
         /// Validity period of the certificates that this node issues, if it holds the key of the mesh's
         /// authority. Nodes renew their certificates automatically after two thirds of this period. See
-        /// docs/MESH.md for the related timings.
+        /// docs/reference/mesh.md for the related timings.
         certificate_life: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("30d"), STARTUP;
 
         /// Time after a member's certificate expires during which this node still renews it, if this node
@@ -508,7 +508,7 @@ schema! {
 
         /// Ticket from `macula_ctl invite` for joining a closed mesh. On its first start with the ticket, the
         /// node obtains a certificate from the node that issued the ticket, and then uses the ticket's
-        /// addresses as seeds. See docs/MESH.md.
+        /// addresses as seeds. See docs/reference/mesh.md.
         ticket: Option<Ticket> = Kind::Text(rule::TICKET), None, Change::Restart("it is used when the node starts");
 
         /// Whether a node without a certificate starts at once, and presents its `ticket` until it gets one. It then
@@ -517,7 +517,7 @@ schema! {
         enrol_in_background: bool = Kind::Flag, Some("false"), STARTUP;
     }
 
-    /// Tunnels over TCP, for nodes whose network blocks UDP. See docs/NETWORKS.md.
+    /// Tunnels over TCP, for nodes whose network blocks UDP. See docs/reference/networks.md.
     tunnel: TunnelSection {
         /// Whether this node accepts tunnels, and opens them to peers that do not answer over UDP. It accepts
         /// them on the TCP port with the address and number of its UDP port, unless that is a loopback
@@ -553,7 +553,7 @@ schema! {
 
         /// OpenTelemetry collector that receives the spans of messages and calls, as OTLP over HTTP. If
         /// unset, no spans are exported. Requires the `otel` feature. All traces are sampled unless
-        /// `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG` specify otherwise. See docs/MONITORING.md.
+        /// `OTEL_TRACES_SAMPLER` and `OTEL_TRACES_SAMPLER_ARG` specify otherwise. See docs/reference/monitoring.md.
         traces: Option<String> = Kind::Text(rule::COLLECTOR), None, Change::Restart("the log is opened when the process starts");
     }
 
@@ -570,7 +570,7 @@ schema! {
 
         /// Listen address of the web console and the admin API, such as `127.0.0.1:8080`. A bare port listens
         /// on loopback only, and port 0 picks a free port. Remote clients are served over HTTPS. If unset,
-        /// there is no listener until `macula_ctl console` opens one. See docs/CONSOLE.md for authentication.
+        /// there is no listener until `macula_ctl console` opens one. See docs/reference/console.md for authentication.
         http: Option<SocketAddr> = Kind::Text(rule::HTTP), None, Change::Live;
 
         /// Host names under which browsers reach the console and the gateway, such as `macula.example.org`.
@@ -590,15 +590,15 @@ schema! {
         /// Access that the operators of a closed mesh have to this node from other members, with
         /// `--site`, the console, `clients --gateway` or `plugin logs --from`. `read` lets them look, `change`
         /// also lets them make changes, which are logged, and `off` refuses them. In an open mesh, the key
-        /// applies only if it is set. See docs/FLEET.md.
+        /// applies only if it is set. See docs/reference/remote-admin.md.
         remote: RemoteAdmin = Kind::Choice(RemoteAdmin::WORDS), Some("read"), Change::Live;
 
         /// Whether viewers of this node, such as Prometheus, may read the metrics of other sites through it.
-        /// Otherwise only operators may. See docs/MONITORING.md.
+        /// Otherwise only operators may. See docs/reference/monitoring.md.
         site_metrics: bool = Kind::Flag, Some("false"), Change::Live;
     }
 
-    /// TCP services that other members can reach through this node. See docs/FORWARDING.md.
+    /// TCP services that other members can reach through this node. See docs/reference/forwarding.md.
     forward: ForwardSection {
         /// Services that this node offers, such as `ssh=127.0.0.1:22` or `inverter=192.168.1.50:80`. A bare
         /// port means loopback. Removing a service, or changing its address, ends its connections.
@@ -610,7 +610,7 @@ schema! {
     }
 
     /// The gateway for MQTT, HTTP and WebSocket clients such as devices, scripts and web pages. See
-    /// docs/GATEWAY.md for setup and authentication.
+    /// docs/reference/gateway.md for setup and authentication.
     gateway: GatewaySection {
         /// Listen address for HTTP and WebSocket clients, such as `0.0.0.0:8081`. A bare port listens on
         /// loopback only, and port 0 picks a free port. If unset, the listener is disabled.
@@ -647,7 +647,7 @@ schema! {
         users_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// File that defines links to other meshes, with one TOML table per link. It is reloaded when it
-        /// changes. If unset, it is `links.toml` in the data directory. See docs/LINKS.md.
+        /// changes. If unset, it is `links.toml` in the data directory. See docs/reference/links.md.
         links_file: Option<PathBuf> = Kind::Path, None, Change::Live;
 
         /// Certificate chain for the TLS listeners (PEM or DER), reloaded when it changes. If unset, the web
@@ -730,7 +730,7 @@ schema! {
         rate_bytes_max: usize = size(1 << 20, 1 << 40), Some("1073741824"), Change::Live;
 
         /// Whether an MQTT subscription is granted if the policy allows only some of its topics. The client then
-        /// receives only those. Otherwise the subscription is refused. See docs/POLICY.md.
+        /// receives only those. Otherwise the subscription is refused. See docs/reference/policy.md.
         filter_subscriptions: bool = Kind::Flag, Some("true"), Change::Live;
 
         /// Whether an MQTT subscription is acknowledged as granted although the policy allows its user none of its
@@ -743,7 +743,7 @@ schema! {
         session_expiry_max: Duration = duration(secs(1), secs(3_650 * 86_400)), Some("3650d"), Change::Live;
     }
 
-    /// A site's own topics, client identifiers and retained values. See docs/SCOPES.md.
+    /// A site's own topics, client identifiers and retained values. See docs/reference/scopes.md.
     scope: ScopeSection {
         /// Whether the gateway's clients have a namespace of their own, which they share only with the nodes that
         /// have the same `name`. The rest of the mesh sees only the topics that are exported or shared.
@@ -772,7 +772,7 @@ schema! {
         shared: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
     }
 
-    /// The messages by which a server follows its sites. See docs/PROVISIONING.md.
+    /// The messages by which a server follows its sites. See docs/reference/provisioning.md.
     fleet: FleetSection {
         /// Whether the node publishes its administrative changes on `sites/NAME/$fleet/audit`, and the changes of its
         /// health on `sites/NAME/$fleet/health`. A scope exports both.

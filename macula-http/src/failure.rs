@@ -316,7 +316,7 @@ const DISK_HINT: &str = "run `macula_ctl status` to see the node's disk errors";
 const ISSUER_UNREACHABLE_HINT: &str = "a node that holds the authority's key must be running, and its port must be \
     reachable from here over UDP, or over TCP for a tunnel. If this network allows only port 443, add that port \
     to `tunnel.listen` on a public member. If it requires a proxy, also set `https_proxy` here; most proxies \
-    allow only port 443 (docs/NETWORKS.md)";
+    allow only port 443 (docs/reference/networks.md)";
 
 const REVOKED_HINT: &str = "this node is revoked, so other nodes refuse it; readmit it with a new ticket and \
     `macula_ctl mesh join TICKET`";

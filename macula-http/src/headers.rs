@@ -91,7 +91,7 @@ pub fn check_origin(headers: &HeaderMap, names: &[String]) -> Result<(), Failure
         if !is_own {
             let why = format!("a page of `{}` may not use this node", origin.escape_debug());
             return Err(Failure::new(ErrorCode::Forbidden, why).hint(Some(
-                "behind a proxy, name the host by which browsers reach it in `admin.http_names`; docs/CONSOLE.md has an example",
+                "behind a proxy, name the host by which browsers reach it in `admin.http_names`; docs/reference/console.md has an example",
             )));
         }
     }

@@ -1,4 +1,4 @@
-//! Deploys and runs WebAssembly plugins on the nodes of a Macula mesh. docs/PLUGINS.md is the manual.
+//! Deploys and runs WebAssembly plugins on the nodes of a Macula mesh. docs/reference/plugins.md is the manual.
 //!
 //! ```text
 //!   operator ──► deploy ──► catalog (shared state) ──► reconciler ──► runner, one thread per plugin ──► sandbox

@@ -1,6 +1,6 @@
 //! Runs a WebAssembly module within limits, without a node and without I/O.
 //!
-//! docs/PLUGIN_ABI.md specifies the interface that modules see.
+//! docs/reference/plugin-abi.md specifies the interface that modules see.
 //!
 //! ```
 //! use macula_plugin::sandbox::{Environment, Guest, Handler, Input, Limits, Module};

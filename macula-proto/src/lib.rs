@@ -58,7 +58,7 @@ mod version;
 
 /// Wire messages, generated from `proto/*.proto` by `cargo xtask wire`.
 ///
-/// The fields are documented in those files and in `docs/PROTOCOL.md`. Later versions may add fields, so
+/// The fields are documented in those files and in `docs/internals/protocol.md`. Later versions may add fields, so
 /// construct messages with `..Default::default()`.
 #[allow(missing_docs, clippy::all, clippy::use_self, unused_qualifications, unreachable_pub)]
 pub mod wire {

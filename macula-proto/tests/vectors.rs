@@ -121,8 +121,9 @@ fn check_file(file: &str, vectors: &[Vector]) {
 }
 
 fn written(vectors: &[Vector]) -> String {
-    let mut out =
-        String::from("# Test vectors of the Macula protocol; docs/PROTOCOL.md says how to read them.\n");
+    let mut out = String::from(
+        "# Test vectors of the Macula protocol; docs/internals/protocol.md says how to read them.\n",
+    );
     for vector in vectors {
         let hex = HEXLOWER.encode(&vector.encoded);
         writeln!(out, "\n# {}\n{} = {hex}", vector.note, vector.name)

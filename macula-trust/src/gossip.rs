@@ -8,7 +8,7 @@
 //!
 //! Each item is a signed [`Notice`], so it does not matter which peer forwards it. Nodes synchronize when
 //! they connect and forward new notices immediately, so a change reaches all nodes within seconds. Section 16
-//! of docs/PROTOCOL.md specifies the exchange.
+//! of docs/internals/protocol.md specifies the exchange.
 
 mod authorities;
 mod exchange;

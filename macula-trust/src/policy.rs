@@ -3,7 +3,7 @@
 //! A [`Policy`] is parsed from TOML and evaluated without I/O. A [`NodeGate`] combines it with the status of
 //! each node's certificate, and a [`PolicySource`] supplies the gate with its policy and reloads it from a
 //! file. A [`DeployedPolicy`] replaces that with the one that an operator has signed for the whole mesh.
-//! docs/POLICY.md describes the file format.
+//! docs/reference/policy.md describes the file format.
 
 mod admin;
 mod cover;

@@ -1,7 +1,7 @@
 //! Access control: one [`Policy`] for nodes, gateway users and roles.
 //!
 //! A node checks each request against the peer's certificate, then against its policy, and finally against
-//! the application's own gate. docs/POLICY.md is the manual, and the `macula-trust` crate is the
+//! the application's own gate. docs/reference/policy.md is the manual, and the `macula-trust` crate is the
 //! implementation.
 
 mod preview;

@@ -1,4 +1,4 @@
-//! Backups of a node's data directory, which docs/BACKUP.md describes for operators.
+//! Backups of a node's data directory, which docs/reference/backup.md describes for operators.
 //!
 //! ```
 //! use macula::Node;

@@ -1,7 +1,7 @@
 //! The node's configuration, provided by [`macula_config`].
 //!
 //! [`RawConfig`] collects values from files, the environment and the program, and validates them into a
-//! [`Config`]. [`KEYS`] and `docs/CONFIGURATION.md` describe every key.
+//! [`Config`]. [`KEYS`] and `docs/reference/configuration.md` describe every key.
 
 mod edit;
 mod file;

@@ -1,4 +1,4 @@
-//! Connections to the TCP services that other members offer in `forward.services`. See docs/FORWARDING.md.
+//! Connections to the TCP services that other members offer in `forward.services`. See docs/reference/forwarding.md.
 //!
 //! ```no_run
 //! use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -184,7 +184,7 @@ pub struct ClientInfo {
     pub subscriptions: usize,
 }
 
-/// The status of a link to another mesh. See docs/LINKS.md.
+/// The status of a link to another mesh. See docs/reference/links.md.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MeshLink {

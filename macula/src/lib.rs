@@ -210,9 +210,9 @@ pub use state::State;
 
 use macula_proto::erase::BoxFuture;
 
-/// Runs the examples in docs/LIBRARY.md as doctests.
+/// Runs the examples in docs/reference/library.md as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/LIBRARY.md")]
+#[doc = include_str!("../../docs/reference/library.md")]
 struct LibraryPage;
 
 /// Runs the examples in README.md as doctests.
@@ -220,13 +220,13 @@ struct LibraryPage;
 #[doc = include_str!("../../README.md")]
 struct Readme;
 
-/// Runs the examples in docs/POLICY.md as doctests.
+/// Runs the examples in docs/reference/policy.md as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/POLICY.md")]
+#[doc = include_str!("../../docs/reference/policy.md")]
 struct PolicyPage;
 
 /// Runs the examples in the guide as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide/1-getting-started.md")]
-#[doc = include_str!("../../docs/guide/5-api.md")]
+#[doc = include_str!("../../docs/start/rust-program.md")]
+#[doc = include_str!("../../docs/reference/api.md")]
 struct GuidePages;

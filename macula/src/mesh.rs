@@ -1,7 +1,7 @@
 //! Closed meshes, which admit only nodes that have a certificate from the mesh's authority.
 //!
 //! [`Mesh::create`] generates the authority, a key that certifies nodes for realms and roles. A new node gets
-//! its first certificate with a [`Ticket`] and renews it automatically. docs/MESH.md is the manual, and the
+//! its first certificate with a [`Ticket`] and renews it automatically. docs/reference/mesh.md is the manual, and the
 //! `macula-trust` crate is the implementation.
 
 mod handle;

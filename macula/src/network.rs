@@ -1,7 +1,7 @@
 //! The position of members in the network, and the paths between them.
 //!
 //! Nodes find these out by themselves. [`Operator::network`], [`Operator::member_networks`] and
-//! [`Operator::path_to`] report the result. `docs/NETWORKS.md` explains relays, hole punching and tunnels.
+//! [`Operator::path_to`] report the result. `docs/reference/networks.md` explains relays, hole punching and tunnels.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;

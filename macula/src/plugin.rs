@@ -1,7 +1,7 @@
 //! WebAssembly plugins: their descriptions, and the hooks through which their host attaches to a node.
 //!
 //! The `macula-plugin` crate implements [`PluginHost`], so a program that does not use it compiles no WebAssembly
-//! engine. docs/PLUGINS.md is the manual.
+//! engine. docs/reference/plugins.md is the manual.
 
 mod rights;
 

@@ -1,4 +1,4 @@
-//! `cargo xtask bare`: tests each installation method of docs/INSTALL.md on a fresh Debian system by starting
+//! `cargo xtask bare`: tests each installation method of docs/how-to/install.md on a fresh Debian system by starting
 //! a mesh. The tests are implemented in Python, in `xtask/dist/bare`.
 
 use std::path::{Path, PathBuf, absolute};

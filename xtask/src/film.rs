@@ -15,8 +15,8 @@ use picture::Line;
 
 use crate::web;
 
-const PAGE: &str = "docs/guide/1-getting-started.md";
-const FILM: &str = "docs/guide/first-minutes.svg";
+const PAGE: &str = "docs/start/rust-program.md";
+const FILM: &str = "docs/images/first-minutes.svg";
 
 /// Heading at which the recording ends.
 const END: &str = "\n## Configure a node\n";

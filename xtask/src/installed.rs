@@ -1,12 +1,12 @@
 //! `cargo xtask installed`: builds and runs downstream projects outside of this workspace.
 //!
 //! ```text
-//!  from git        the last commit, with the manifest settings from docs/LIBRARY.md
+//!  from git        the last commit, with the manifest settings from docs/reference/library.md
 //!  from packages   the packaged crates: the library without default features, and the executables
 //!  new projects    the default template of `cargo macula new`, and each example
 //! ```
 //!
-//! The first two run the first program in docs/LIBRARY.md. The first also measures the memory of a node that
+//! The first two run the first program in docs/reference/library.md. The first also measures the memory of a node that
 //! has bootstrapped a Raft group.
 
 use std::fs;
@@ -16,7 +16,7 @@ use std::process::Command;
 use crate::command::{cargo, output, target, watch};
 use crate::dist;
 
-const PAGE: &str = "docs/LIBRARY.md";
+const PAGE: &str = "docs/reference/library.md";
 
 /// Prefix of the path dependencies on this repository in [`PAGE`].
 const HERE: &str = "path = \"../macula/";

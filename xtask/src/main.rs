@@ -198,7 +198,9 @@ mod tests {
     #[test]
     fn documented_tasks_exist() {
         let root = command::workspace_root();
-        for page in ["README.md", "ARCHITECTURE.md", "docs/DEVELOPMENT.md", "docs/PERFORMANCE.md"] {
+        for page in
+            ["README.md", "ARCHITECTURE.md", "docs/internals/development.md", "docs/reference/performance.md"]
+        {
             let text = std::fs::read_to_string(root.join(page)).expect("the page exists");
             let code = text.lines().flat_map(|line| line.split('`'));
             for task in code.filter(|code| code.starts_with("cargo xtask ")) {

@@ -1,4 +1,4 @@
-//! `cargo xtask proof`: fault and load scenarios with measured targets. docs/PROOF.md describes them.
+//! `cargo xtask proof`: fault and load scenarios with measured targets. docs/internals/testing.md describes them.
 //!
 //! ```text
 //!   proof ──┬─► crashes ────────────────────► chaos            node processes are killed

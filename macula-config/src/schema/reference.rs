@@ -6,7 +6,7 @@ use crate::constraint::CONSTRAINTS;
 use crate::schema::key::{Change, Key};
 use crate::schema::{KEYS, SECTIONS};
 
-/// Renders the Markdown reference of all configuration keys, which is published as `docs/CONFIGURATION.md`.
+/// Renders the Markdown reference of all configuration keys, which is published as `docs/reference/configuration.md`.
 pub fn reference_page() -> String {
     let mut page = String::from(PREFACE);
     for (section, doc) in SECTIONS {
@@ -57,7 +57,7 @@ logs a warning at startup for each value that it overrides, and so does `config 
 
 A node starts without a saved value that has become unusable, for example because its file is gone or its port is taken,
 and tries it again at the next start. The health check `config` reports that. A value that restricts the node is never
-left out, and has [the same effect](SECURITY.md#damaged-files) as in the configuration file. That includes a listen address,
+left out, and has [the same effect](security.md#damaged-files) as in the configuration file. That includes a listen address,
 if the node would otherwise listen more widely.
 
 ## Remote changes

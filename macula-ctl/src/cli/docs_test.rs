@@ -21,7 +21,8 @@ fn code(text: &str) -> Vec<&str> {
 
 #[test]
 fn inline_commands_in_docs_parse() {
-    let folders = ["docs", "docs/guide"].map(|folder| fs::read_dir(root().join(folder)).unwrap());
+    let folders = ["docs/start", "docs/concepts", "docs/how-to", "docs/reference", "docs/internals"]
+        .map(|folder| fs::read_dir(root().join(folder)).unwrap());
     let docs = folders.into_iter().flatten().map(|file| file.unwrap().path());
     let pages = docs.chain([root().join("README.md")]).filter(|page| page.extension() == Some("md".as_ref()));
     for page in pages {
@@ -49,25 +50,31 @@ fn inline_commands_in_docs_parse() {
 
 #[test]
 fn the_page_lists_all_commands_and_exit_codes() {
-    let page = fs::read_to_string(root().join("docs/COMMANDS.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/commands.md")).unwrap();
     let rows: Vec<Vec<&str>> = page.lines().filter(|line| line.starts_with("| `")).map(code).collect();
     for command in Cli::command().get_subcommands() {
         let name = command.get_name();
         let parts: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
         if parts.is_empty() {
-            assert!(rows.iter().any(|row| row.contains(&name)), "no row of docs/COMMANDS.md has `{name}`");
+            assert!(
+                rows.iter().any(|row| row.contains(&name)),
+                "no row of docs/reference/commands.md has `{name}`"
+            );
         }
         for part in parts {
             let whole = format!("{name} {part}");
             // A row may abbreviate subcommands: `log list`, `append`, `read`.
             let is_listed = |row: &Vec<&str>| row[0].starts_with(&format!("{name} ")) && row.contains(&part);
             let is_there = rows.iter().any(|row| row.contains(&whole.as_str()) || is_listed(row));
-            assert!(is_there, "no row of docs/COMMANDS.md has `{whole}`");
+            assert!(is_there, "no row of docs/reference/commands.md has `{whole}`");
         }
     }
     let codes = EXIT_CODES.lines().skip(1).take_while(|line| !line.is_empty());
     for code in codes.filter_map(|line| line.split_whitespace().next()?.parse::<u8>().ok()) {
-        assert!(page.contains(&format!("\n| {code} | ")), "docs/COMMANDS.md lacks exit code {code}");
+        assert!(
+            page.contains(&format!("\n| {code} | ")),
+            "docs/reference/commands.md lacks exit code {code}"
+        );
     }
 }
 
@@ -89,7 +96,7 @@ fn reported(directory: &Path, names: &mut BTreeSet<String>) {
 
 #[test]
 fn the_page_on_monitoring_lists_all_events() {
-    let page = fs::read_to_string(root().join("docs/MONITORING.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/reference/monitoring.md")).unwrap();
     let section = page.split("\n## Events\n").nth(1).unwrap().split("\n## ").next().unwrap();
     let listed: BTreeSet<_> = code(section).into_iter().filter(|name| name.contains('_')).collect();
     let mut names = BTreeSet::new();
@@ -99,5 +106,5 @@ fn the_page_on_monitoring_lists_all_events() {
     }
     reported(&root().join("macula/src"), &mut names);
     let missing: Vec<_> = names.iter().filter(|name| !listed.contains(name.as_str())).collect();
-    assert!(names.len() > 40 && missing.is_empty(), "docs/MONITORING.md lacks {missing:?}");
+    assert!(names.len() > 40 && missing.is_empty(), "docs/reference/monitoring.md lacks {missing:?}");
 }

@@ -19,7 +19,7 @@ use crate::context;
 use crate::error::{CliError, Kind};
 use crate::output::{self, count, span};
 
-const MANUAL: &str = "docs/POLICY.md shows how to write a policy";
+const MANUAL: &str = "docs/reference/policy.md shows how to write a policy";
 
 pub(crate) async fn authz(command: AuthzCommand, global: &Global) -> Result<(), CliError> {
     let node = async || context::client(global.node.as_deref()).await;

@@ -82,8 +82,8 @@ async fn for_production(node: Option<&str>) -> Result<Vec<Check>, CliError> {
 async fn from_outside(addr: &str) -> Result<Vec<Check>, CliError> {
     let wrong = RawConfig::new().env().check().errors;
     if !wrong.is_empty() {
-        let mend =
-            "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
+        let mend = "docs/reference/configuration.md lists every key, \
+            docs/reference/certificates.md shows how to make certificates";
         let check = |error: &macula::config::ConfigError| Check {
             check: "configuration".into(),
             result: CheckResult::Failure,

@@ -232,7 +232,10 @@ pub(super) fn misconfigured(errors: &ConfigErrors) -> CliError {
             other => other.to_string(),
         })
         .collect();
-    CliError::usage(lines.join("\n"), "docs/CONFIGURATION.md lists every key with its range and default")
+    CliError::usage(
+        lines.join("\n"),
+        "docs/reference/configuration.md lists every key with its range and default",
+    )
 }
 
 /// Returns the `start` option that sets `key`.

@@ -27,7 +27,8 @@ pub(crate) fn check(file: Option<&Path>) -> Result<(), CliError> {
         macula_gateway::check_files(config, findings);
         findings.warnings.extend(macula::config::saved::warnings(config));
     });
-    let manual = "docs/CONFIGURATION.md lists every key, docs/CERTIFICATES.md shows how to make certificates";
+    let manual = "docs/reference/configuration.md lists every key, \
+        docs/reference/certificates.md shows how to make certificates";
     report(&findings.errors, findings.warnings, file, "configuration", manual)
 }
 

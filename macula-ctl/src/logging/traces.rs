@@ -17,8 +17,9 @@ pub(crate) fn layer<S>(endpoint: &str, service: &str) -> Result<impl Layer<S> + 
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
-    let exporter = Exporter::new(endpoint, service)
-        .map_err(|error| CliError::usage(error.to_string(), "see `log.traces` in docs/CONFIGURATION.md"))?;
+    let exporter = Exporter::new(endpoint, service).map_err(|error| {
+        CliError::usage(error.to_string(), "see `log.traces` in docs/reference/configuration.md")
+    })?;
     // Export only Macula's own spans, not those of libraries.
     let own = filter_fn(|span| span.target() == TARGET).with_max_level_hint(LevelFilter::ERROR);
     let layer = exporter.layer::<S>().with_filter(own);

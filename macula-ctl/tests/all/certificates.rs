@@ -1,4 +1,4 @@
-//! Runs the instructions in docs/CERTIFICATES.md.
+//! Runs the instructions in docs/reference/certificates.md.
 
 #![cfg(target_os = "linux")]
 
@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::docs::blocks;
 use crate::support::{NodeProcess, User, alive};
 
-const MANUAL: &str = include_str!("../../../docs/CERTIFICATES.md");
+const MANUAL: &str = include_str!("../../../docs/reference/certificates.md");
 
 /// Runs the manual's shell block that contains `what` in `directory`.
 pub(crate) fn follow(what: &str, directory: &Path) {

@@ -1,4 +1,4 @@
-//! Runs the commands in README.md and `docs/`. docs/DEVELOPMENT.md describes the block syntax.
+//! Runs the commands in README.md and `docs/`. docs/internals/development.md describes the block syntax.
 
 #![cfg(target_os = "linux")]
 
@@ -48,36 +48,36 @@ macro_rules! pages {
 
 pages! {
     readme_needs_mosquitto: "README.md";
-    commands: "docs/COMMANDS.md";
-    discovery: "docs/DISCOVERY.md";
-    mesh: "docs/MESH.md";
-    pubsub: "docs/PUBSUB.md";
-    delivery: "docs/DELIVERY.md";
-    backup: "docs/BACKUP.md";
-    calls: "docs/CALLS.md";
-    gateway: "docs/GATEWAY.md";
-    scopes: "docs/SCOPES.md";
-    links: "docs/LINKS.md";
-    bridges: "docs/BRIDGES.md";
-    mqtt_needs_mosquitto: "docs/MQTT.md";
-    http_needs_curl: "docs/HTTP.md";
-    graphql_needs_curl: "docs/GRAPHQL.md";
-    policy: "docs/POLICY.md";
-    console_needs_curl: "docs/CONSOLE.md";
-    state: "docs/STATE.md";
-    coordination: "docs/COORDINATION.md";
-    history_needs_curl: "docs/HISTORY.md";
-    monitoring: "docs/MONITORING.md";
-    performance: "docs/PERFORMANCE.md";
-    fleet: "docs/FLEET.md";
-    provisioning_needs_mosquitto: "docs/PROVISIONING.md";
-    guide_getting_started: "docs/guide/1-getting-started.md";
-    guide_concepts: "docs/guide/2-concepts.md";
-    guide_deployment: "docs/guide/3-deployment.md";
-    guide_operations_needs_curl: "docs/guide/4-operations.md";
-    guide_sites_needs_mosquitto: "docs/guide/6-sites.md";
-    guide_migration_needs_mosquitto: "docs/guide/7-mosquitto.md";
-    guide_fleet: "docs/guide/8-fleet.md";
+    commands: "docs/reference/commands.md";
+    discovery: "docs/reference/discovery.md";
+    mesh: "docs/reference/mesh.md";
+    pubsub: "docs/reference/pubsub.md";
+    delivery: "docs/reference/delivery.md";
+    backup: "docs/reference/backup.md";
+    calls: "docs/reference/calls.md";
+    gateway: "docs/reference/gateway.md";
+    scopes: "docs/reference/scopes.md";
+    links: "docs/reference/links.md";
+    bridges: "docs/reference/bridges.md";
+    mqtt_needs_mosquitto: "docs/reference/mqtt.md";
+    http_needs_curl: "docs/reference/http.md";
+    graphql_needs_curl: "docs/reference/graphql.md";
+    policy: "docs/reference/policy.md";
+    console_needs_curl: "docs/reference/console.md";
+    state: "docs/reference/state.md";
+    coordination: "docs/reference/coordination.md";
+    history_needs_curl: "docs/reference/history.md";
+    monitoring: "docs/reference/monitoring.md";
+    performance: "docs/reference/performance.md";
+    fleet: "docs/reference/remote-admin.md";
+    provisioning_needs_mosquitto: "docs/reference/provisioning.md";
+    guide_getting_started: "docs/start/rust-program.md";
+    guide_concepts: "docs/concepts/mesh.md";
+    guide_deployment: "docs/how-to/run-a-cluster.md";
+    guide_operations_needs_curl: "docs/how-to/troubleshoot.md";
+    guide_sites_needs_mosquitto: "docs/start/server-with-sites.md";
+    guide_migration_needs_mosquitto: "docs/start/replace-mosquitto.md";
+    guide_fleet: "docs/how-to/operate-a-fleet.md";
 }
 
 #[test]

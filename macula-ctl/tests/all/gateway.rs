@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::docs::blocks;
 use crate::support::{NodeProcess, User};
 
-const MANUAL: &str = include_str!("../../../docs/GATEWAY.md");
+const MANUAL: &str = include_str!("../../../docs/reference/gateway.md");
 
 /// MQTT 3.1.1 CONNACK return codes (§3.2.2.3).
 const ACCEPTED: u8 = 0;

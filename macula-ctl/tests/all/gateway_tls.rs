@@ -13,7 +13,7 @@ use crate::gateway::{hello, start};
 use crate::support::User;
 use crate::typed::{ctl_prints, prints};
 
-const MANUAL: &str = include_str!("../../../docs/GATEWAY.md");
+const MANUAL: &str = include_str!("../../../docs/reference/gateway.md");
 
 /// The options that restrict OpenSSL to the one cipher suite of Tasmota.
 const TASMOTA: &str = "-tls1_2 -cipher ECDHE-RSA-AES128-GCM-SHA256";

@@ -55,7 +55,12 @@ fn invalid_setting_is_reported_with_its_source() {
     prints(&user, "echo junk > junk.pem && touch plain", 0, &[]);
     for (args, code) in [("start", 2), ("check 'no address'", 1)] {
         let line = format!("MACULA_NODE_REALMS='A B' macula_ctl {args}");
-        prints(&user, &line, code, &["environment variable MACULA_NODE_REALMS", "docs/CONFIGURATION.md"]);
+        prints(
+            &user,
+            &line,
+            code,
+            &["environment variable MACULA_NODE_REALMS", "docs/reference/configuration.md"],
+        );
     }
     ctl_prints(&user, "check 'no address'", 1, &["dns failure", "give an address as host:port"]);
     ctl_prints(&user, "start --advertise 127.0.0.1:0", 2, &["--advertise \"127.0.0.1:0\"", "invalid port"]);

@@ -257,8 +257,8 @@ fn failed_start_reports_cause_and_fix() {
             file,
             "a file is where the directory should be",
         ),
-        (&["--name", "bad name", "--listen", any], 2, "--name \"bad name\"", "CONFIGURATION.md"),
-        (&["--name", "c", "--listen", any, "--join", "foo"], 2, "--join", "CONFIGURATION.md"),
+        (&["--name", "bad name", "--listen", any], 2, "--name \"bad name\"", "reference/configuration.md"),
+        (&["--name", "c", "--listen", any, "--join", "foo"], 2, "--join", "reference/configuration.md"),
     ] {
         let outcome = user.ctl(&[&["start"], args].concat());
         assert_eq!(outcome.code(), code, "{args:?}: {}", outcome.stderr());

@@ -72,7 +72,7 @@ pub struct IssuedCertificate {
 /// Checks that peers accept the node's certificate.
 pub fn certificate(report: &CertificateReport) -> CheckupFinding {
     let advice = "`macula_ctl cert show` has details. To get a new certificate, join with a new ticket \
-                  (docs/MESH.md) or issue one from your own authority (docs/CERTIFICATES.md)";
+                  (docs/reference/mesh.md) or issue one from your own authority (docs/reference/certificates.md)";
     let refusal =
         report.warnings.iter().find(|warning| matches!(warning, CertificateWarning::Refused { .. }));
     if let Some(refusal) = refusal.or(report.refused_by_peers.as_ref()) {
@@ -239,7 +239,7 @@ fn refusal_advice(refusal: &Refusal) -> (Subject, &'static str) {
         Refusal::UnknownAuthority => (
             Subject::Certificate,
             "ask the operator of that mesh for a ticket (`macula_ctl invite`), and start the node with \
-             `--join TICKET`. If you use your own authority, see docs/CERTIFICATES.md",
+             `--join TICKET`. If you use your own authority, see docs/reference/certificates.md",
         ),
         Refusal::Duplicate(_) => (
             Subject::Certificate,
@@ -248,7 +248,9 @@ fn refusal_advice(refusal: &Refusal) -> (Subject, &'static str) {
         ),
         Refusal::Full => (Subject::Udp, "try again later, or raise `quic.connections_max` on that node"),
         Refusal::Policy(_) => (Subject::Certificate, "contact the operator of that mesh"),
-        _ => (Subject::Certificate, "create a new certificate as described in docs/CERTIFICATES.md"),
+        _ => {
+            (Subject::Certificate, "create a new certificate as described in docs/reference/certificates.md")
+        }
     }
 }
 

@@ -232,7 +232,9 @@ fn access(deployment: &Deployment) -> CheckupFinding {
         return Finding::ok(Subject::Access, "only nodes with a certificate can join");
     }
     let advice = match deployment.renewal {
-        None => "run `macula_ctl mesh create NAME` on one node; docs/MESH.md shows how to add the others",
+        None => {
+            "run `macula_ctl mesh create NAME` on one node; docs/reference/mesh.md shows how to add the others"
+        }
         Some(Renewal::ByOperator { .. }) => "set `quic.ca_file` to the certificate of your authority",
         Some(Renewal::ByMesh { .. }) => {
             "run `macula_ctl mesh close` on a node that holds the authority's key"
@@ -244,12 +246,14 @@ fn access(deployment: &Deployment) -> CheckupFinding {
 fn rights(deployment: &Deployment) -> CheckupFinding {
     let Some(rules) = deployment.policy_rules else {
         let message = "there is no policy: every member and client may do everything";
-        let advice = "write a policy as described in docs/POLICY.md, and set `security.policy_file`";
+        let advice =
+            "write a policy as described in docs/reference/policy.md, and set `security.policy_file`";
         return Finding::failure(Subject::Rights, message, advice);
     };
     if deployment.anonymous_may_publish {
         let message = "the policy lets anonymous clients publish to every topic";
-        let advice = "move `publish = [\"#\"]` from [everybody] to a role, as described in docs/POLICY.md";
+        let advice =
+            "move `publish = [\"#\"]` from [everybody] to a role, as described in docs/reference/policy.md";
         return Finding::warning(Subject::Rights, message, advice);
     }
     Finding::ok(Subject::Rights, format!("the policy has {}", count(rules, "rule", "rules")))

@@ -240,7 +240,7 @@ fn listener_certificate(certificate: &ListenerCertificate) -> HealthFinding {
 }
 
 fn certificate(health: &Health) -> HealthFinding {
-    let advice = "`macula_ctl cert show` has details, and docs/MESH.md explains how to get a new certificate";
+    let advice = "`macula_ctl cert show` has details, and docs/reference/mesh.md explains how to get a new certificate";
     match health {
         Health::Healthy => Finding::ok(name::CERTIFICATE, "peers accept it"),
         Health::Degraded(reason) => Finding::warning(name::CERTIFICATE, reason, advice),

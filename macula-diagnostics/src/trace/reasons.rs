@@ -65,7 +65,7 @@ pub(super) fn forbidden(target: &TraceTarget, message: &str) -> TraceFinding {
     let name = &target.name;
     let advice = format!(
         "allow it in the policy, as in `{key} = [\"{name}\"]`; `macula_ctl authz show` prints the file's \
-         path, and docs/POLICY.md describes its format"
+         path, and docs/reference/policy.md describes its format"
     );
     failure(TraceCause::Right, message, advice)
 }
@@ -77,7 +77,8 @@ pub(super) fn forbidden_by(evidence: &Evidence<'_>, id: NodeId, refusal: &str) -
 
 /// Reports a subscriber that the local policy does not allow to subscribe.
 pub(super) fn subscriber_forbidden(id: NodeId, refusal: String) -> TraceFinding {
-    let advice = "allow it in the policy, as in `subscribe = [\"home.#\"]`; docs/POLICY.md shows how";
+    let advice =
+        "allow it in the policy, as in `subscribe = [\"home.#\"]`; docs/reference/policy.md shows how";
     failure(TraceCause::Right, refusal, advice).at(id)
 }
 
@@ -131,7 +132,7 @@ pub(super) fn blocked_entry(
                 "{node} {} `{name}`, but its own policy forbids that, so it receives nothing",
                 kind.verb()
             ),
-            "allow it in that node's policy; docs/POLICY.md shows how",
+            "allow it in that node's policy; docs/reference/policy.md shows how",
         ),
     };
     failure(cause, message, advice).at(id)

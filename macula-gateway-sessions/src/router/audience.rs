@@ -13,7 +13,7 @@ use crate::delivery::{SessionId, Subscription};
 /// Maximum number of topics whose recipients are cached.
 const TOPICS_MAX: usize = 10_000;
 
-/// The escaped form of `$`; see docs/MQTT.md.
+/// The escaped form of `$`; see docs/reference/mqtt.md.
 const DOLLAR: &str = "-_24";
 
 /// The subscriptions of all sessions.

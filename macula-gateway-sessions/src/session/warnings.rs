@@ -33,7 +33,9 @@ impl Sessions {
         );
         let fix = match self.node().operator().scope() {
             Some(_) => "give each device its own identifier, or each site its own `scope.name`",
-            None => "set `scope.enabled` to give each site its own identifiers and topics (docs/SCOPES.md)",
+            None => {
+                "set `scope.enabled` to give each site its own identifiers and topics (docs/reference/scopes.md)"
+            }
         };
         Some((message, fix.into()))
     }

@@ -807,7 +807,9 @@ async fn statistics_of_the_gateway_are_bridged() {
 
 #[tokio::test(start_paused = true)]
 async fn recipes_of_the_manual_work() {
-    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/BRIDGES.md")).unwrap();
+    let manual =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/bridges.md"))
+            .unwrap();
     let emqx = Quirks { sends_copy_per_subscription: true, ..Quirks::default() };
     for (name, quirks) in [("mosquitto", Quirks::default()), ("aws", AWS), ("emqx", emqx)] {
         let (_, recipe) = manual.split_once(&format!("[bridge.{name}]\n")).unwrap();

@@ -1,4 +1,4 @@
-//! The host functions of ABI version 1. See docs/PLUGIN_ABI.md.
+//! The host functions of ABI version 1. See docs/reference/plugin-abi.md.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

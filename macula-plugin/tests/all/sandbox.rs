@@ -22,7 +22,7 @@ fn message(payload: impl Into<bytes::Bytes>) -> Input {
 
 #[test]
 fn the_example_on_the_abi_page_forwards_a_message() {
-    let page = include_str!("../../../docs/PLUGIN_ABI.md");
+    let page = include_str!("../../../docs/reference/plugin-abi.md");
     let text = page.split("```wat").nth(1).unwrap().split("```").next().unwrap();
     let payload = Payload::new("70.2").content_type("text/plain").header("unit", "F");
     let input = Input { payload: payload.clone().id("first"), is_retained: true, ..message("") };

@@ -1,4 +1,4 @@
-//! Checks the kinds, messages, limits and tags in docs/PROTOCOL.md against the code, and that each kind has a
+//! Checks the kinds, messages, limits and tags in docs/internals/protocol.md against the code, and that each kind has a
 //! test vector.
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ fn docs() -> PathBuf {
 }
 
 fn page() -> String {
-    fs::read_to_string(docs().join("PROTOCOL.md")).expect("PROTOCOL.md is readable")
+    fs::read_to_string(docs().join("internals/protocol.md")).expect("internals/protocol.md is readable")
 }
 
 fn kinds() -> Vec<FrameKind> {
@@ -47,7 +47,10 @@ fn the_table_lists_all_kinds_and_no_others() {
     let written: Vec<(u32, String)> =
         rows(&page()).into_iter().map(|(number, name, _)| (number, name)).collect();
     let known: Vec<(u32, String)> = kinds().iter().map(|kind| (kind.0, kind.to_string())).collect();
-    assert_eq!(written, known, "the table in section 4 of docs/PROTOCOL.md, and the kinds in frame.rs");
+    assert_eq!(
+        written, known,
+        "the table in section 4 of docs/internals/protocol.md, and the kinds in frame.rs"
+    );
 }
 
 #[test]
@@ -107,6 +110,6 @@ fn limits_and_tags_match_the_code() {
         "`macula/1 leave`".into(),
         "`macula/1 record`".into(),
     ] {
-        assert!(page.contains(&text), "docs/PROTOCOL.md does not say: {text}");
+        assert!(page.contains(&text), "docs/internals/protocol.md does not say: {text}");
     }
 }

@@ -1,6 +1,6 @@
 //! A long outage with power cuts, lost acknowledgements, restored disks and clock steps.
 //!
-//! `OUTAGE_READINGS`, `OUTAGE_PUBLISHERS` and `OUTAGE_SEED` set the parameters. See docs/PROOF.md.
+//! `OUTAGE_READINGS`, `OUTAGE_PUBLISHERS` and `OUTAGE_SEED` set the parameters. See docs/internals/testing.md.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

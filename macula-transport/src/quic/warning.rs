@@ -102,8 +102,8 @@ pub(super) fn advice(refusal: &Refusal) -> String {
         Refusal::UnknownAuthority => {
             "it does not chain to any of their authorities. Have one of those sign it, or add its authority to theirs".into()
         }
-        Refusal::BadCertificate(flaw) => format!("{flaw}. See docs/CERTIFICATES.md for how to create one"),
-        other => format!("{other}. See docs/CERTIFICATES.md for how to create one"),
+        Refusal::BadCertificate(flaw) => format!("{flaw}. See docs/reference/certificates.md for how to create one"),
+        other => format!("{other}. See docs/reference/certificates.md for how to create one"),
     }
 }
 

@@ -41,7 +41,7 @@ impl ConfigEdit {
     }
 
     /// Marks the change as requested by another node. It is then logged, and rolled back unless the operator can still
-    /// administer this node. See docs/CONFIGURATION.md.
+    /// administer this node. See docs/reference/configuration.md.
     pub fn requested_by(self, node: NodeId) -> Self {
         Self { requester: Some(node), ..self }
     }

@@ -27,7 +27,7 @@ pub enum MetricsFormat {
 
 /// Metrics.
 impl Operator<'_> {
-    /// Returns all metrics in the OpenMetrics text format. docs/MONITORING.md describes them.
+    /// Returns all metrics in the OpenMetrics text format. docs/reference/monitoring.md describes them.
     ///
     /// Counters that are labelled by reason, such as `transport_refusals`, list a reason only after it has
     /// occurred. Packets that are not valid QUIC or cannot be decrypted are discarded without being counted.

@@ -1,4 +1,4 @@
-"""Installs a release on a fresh Debian using the exact commands in docs/INSTALL.md, then starts a mesh.
+"""Installs a release on a fresh Debian using the exact commands in docs/how-to/install.md, then starts a mesh.
 
 ```text
   roots ──► system ─┬► installs    Debian package, archive, pip, npm, npx: two nodes in under a minute

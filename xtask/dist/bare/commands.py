@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/INSTALL.md"
+PAGE = ROOT / "docs/how-to/install.md"
 TIMEOUT_SECONDS = 60
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ def eventually(attempt: Callable[[], T]) -> T:
 
 
 def documented_commands(heading: str) -> str:
-    """Returns the commands of the first code block under `heading` in docs/INSTALL.md, one per line."""
+    """Returns the commands of the first code block under `heading` in docs/how-to/install.md, one per line."""
     section = PAGE.read_text().partition(f"# {heading}\n")[2].partition("\n#")[0]
     block = section.partition("```console untested\n")[2].partition("```")[0]
     commands = [line.removeprefix("$ ") for line in block.splitlines() if line.startswith("$ ")]

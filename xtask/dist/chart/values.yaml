@@ -17,7 +17,7 @@ service:
   port: 4000
   annotations: {}
 
-# Node configuration (see docs/CONFIGURATION.md), for example `membership: {protocol_period: 1s}`.
+# Node configuration (see docs/reference/configuration.md), for example `membership: {protocol_period: 1s}`.
 config: {}
 
 # Joins an existing closed mesh, using a ticket from `macula_ctl invite --count N`.
@@ -30,11 +30,11 @@ ticket:
 certificates:
   secretName: ""
 
-# Access control policy (see docs/POLICY.md). If empty, everything is allowed. Changes apply without a
+# Access control policy (see docs/reference/policy.md). If empty, everything is allowed. Changes apply without a
 # restart.
 policy: ""
 
-# Kubernetes does not allow changing these values in an upgrade. See docs/KUBERNETES.md.
+# Kubernetes does not allow changing these values in an upgrade. See docs/how-to/run-on-kubernetes.md.
 persistence:
   size: 1Gi
   # Defaults to the cluster's default storage class.

@@ -128,7 +128,7 @@ def test_default_image_is_not_pulled(image: dict[str, str], policy: str) -> None
 
 
 def test_schema_lists_the_documented_keys() -> None:
-    reference = (CHART.parents[2] / "docs/CONFIGURATION.md").read_text()
+    reference = (CHART.parents[2] / "docs/reference/configuration.md").read_text()
     documented = set(re.findall(r"^### (\w+\.\w+)$", reference, re.MULTILINE))
     sections = json.loads((CHART / "values.schema.json").read_text())["properties"]["config"]["properties"]
     allowed = {f"{name}.{key}" for name, section in sections.items() for key in section["propertyNames"]["enum"]}

@@ -208,7 +208,7 @@ def test_chart_version_matches_workspace() -> None:
     described = (ROOT / "xtask/dist/chart/Chart.yaml").read_text()
     assert f"\nversion: {version}\n" in described and f'\nappVersion: "{version}"\n' in described
     assert f"MACULA_VERSION:-{version}}}" in (ROOT / "xtask/dist/compose.yaml").read_text()
-    assert f" macula/macula:{version}\n" in (ROOT / "docs/INSTALL.md").read_text()
+    assert f" macula/macula:{version}\n" in (ROOT / "docs/how-to/install.md").read_text()
 
 
 def test_a_version_that_pip_and_apt_would_misread_is_refused(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ use crate::proto::parses;
 pub(crate) const TARGETS: &[Target] = &[
     Target::new("config-file", config_file, config_files),
     Target::new("config-variable", |input| as_text(input, variable), variables),
-    Target::new("policy", |input| as_text(input, policy), || examples("POLICY.md")),
+    Target::new("policy", |input| as_text(input, policy), || examples("reference/policy.md")),
     Target::new(
         "policy-templates",
         |input| as_text(input, template),

@@ -1,4 +1,4 @@
-"""The only exception to the delivery guarantees that the simulation can cause (limit 3 in docs/DELIVERY.md).
+"""The only exception to the delivery guarantees that the simulation can cause (limit 3 in docs/reference/delivery.md).
 
 Order and QoS 2 deduplication do not span a client's move to a gateway that cannot reach its previous one. If that
 one was killed and a replica has the session, QoS 2 deduplication does. No message may be lost. The other two limits

@@ -74,8 +74,8 @@ def certificates(cluster: Cluster, mesh: Mesh) -> None:
 
 
 def certify(folder: Path) -> dict[str, str]:
-    """Generates the Secret's files with the commands from docs/KUBERNETES.md."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/KUBERNETES.md").read_text(), re.DOTALL)
+    """Generates the Secret's files with the commands from docs/how-to/run-on-kubernetes.md."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/how-to/run-on-kubernetes.md").read_text(), re.DOTALL)
     [commands] = [block for block in blocks if "openssl" in block]
     folder.mkdir()
     run("env", "--chdir", folder, "sh", "-ec", commands.split("kubectl")[0])

@@ -71,7 +71,7 @@ mod tests {
     fn a_file_belongs_to_the_innermost_package() {
         assert_eq!(affected_by(&["macula-rpc/src/lib.rs", "macula-rpc/Cargo.toml"]), ["macula-rpc"]);
         assert_eq!(affected_by(&["xtask/sim/src/lib.rs", "macula/src/lib.rs"]), ["macula", "macula-sim"]);
-        assert_eq!(affected_by(&["xtask/src/main.rs", "docs/MQTT.md"]), ["xtask"]);
+        assert_eq!(affected_by(&["xtask/src/main.rs", "docs/reference/mqtt.md"]), ["xtask"]);
         assert!(affected_by(&["README.md", "plugins/Cargo.toml"]).is_empty());
     }
 

@@ -33,7 +33,7 @@ fn within_budget(bytes: u64) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "macula_ctl exceeds its budget of {}: see \"Build time\" in docs/DEVELOPMENT.md, and raise the budget in {} only \
+        "macula_ctl exceeds its budget of {}: see \"Build time\" in docs/internals/development.md, and raise the budget in {} only \
          for code that is needed",
         megabytes(BUDGET_BYTES),
         file!()

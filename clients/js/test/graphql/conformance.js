@@ -10,7 +10,7 @@ import { auditServer } from 'graphql-http';
 import { gateway } from '../fixture.js';
 
 const SCHEMA = new URL('../../../../docs/schema.graphql', import.meta.url);
-const MANUAL = new URL('../../../../docs/GRAPHQL.md', import.meta.url);
+const MANUAL = new URL('../../../../docs/reference/graphql.md', import.meta.url);
 const EXAMPLE = new URL('../../example/graphql.js', import.meta.url);
 
 const endpoint = () => `http://${gateway}/v1/graphql`;
@@ -39,7 +39,7 @@ test('GraphQL introspection supports the optional fields that tools request', as
   assert.deepEqual(validateSchema(await introspect(options)), []);
 });
 
-test('docs/GRAPHQL.md has a valid example of every top-level field', async () => {
+test('docs/reference/graphql.md has a valid example of every top-level field', async () => {
   const schema = await introspect();
   const shown = validOperations(schema, await readFile(MANUAL, 'utf8')).flatMap(({ operation, selectionSet }) =>
     selectionSet.selections.map(({ name }) => `${operation} ${name.value}`),

@@ -54,7 +54,7 @@ impl Source {
         std::fs::read_to_string(directory.join("Cargo.lock")).ok()
     }
 
-    /// Returns the `[patch]` section that docs/LIBRARY.md recommends for applications.
+    /// Returns the `[patch]` section that docs/reference/library.md recommends for applications.
     pub(crate) fn patches(&self) -> String {
         let Self::Directory(directory) = self else { return String::new() };
         let patched = ["base2histogram", "display-more"]

@@ -185,5 +185,8 @@ pub(super) fn parse(name: &str, text: &str) -> Result<FleetFile, CliError> {
 }
 
 fn invalid(error: &dyn ToString) -> CliError {
-    CliError::usage(error.to_string(), "nothing was changed; docs/PROVISIONING.md describes the file")
+    CliError::usage(
+        error.to_string(),
+        "nothing was changed; docs/reference/provisioning.md describes the file",
+    )
 }

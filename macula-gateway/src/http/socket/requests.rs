@@ -35,7 +35,7 @@ use crate::http::{procedures, topics};
 const IN_FLIGHT_MAX: usize = 256;
 
 /// Hint for an unknown command.
-const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken`, `acknowledge`, `delete` and `ping`; docs/HTTP.md has those for state, logs, leases and streams";
+const COMMANDS_HINT: &str = "the commands are `publish`, `subscribe`, `unsubscribe`, `call`, `cancel`, `serve`, `unserve`, `answer`, `taken`, `acknowledge`, `delete` and `ping`; docs/reference/http.md has those for state, logs, leases and streams";
 
 /// The in-flight requests of one connection. Dropping it cancels all of them except publishes.
 pub(super) struct Requests {

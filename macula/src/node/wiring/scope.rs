@@ -77,7 +77,7 @@ impl ScopeMember {
             let is_unset = config.entry("scope.enabled")?.origin == Origin::Default;
             if is_unset && data.is_some_and(|data| data.scope_file().exists()) {
                 let rule = "the node has a scope, but its configuration lacks the section `scope`: restore it, or see \
-                            \"Switching off\" in docs/SCOPES.md";
+                            \"Switching off\" in docs/reference/scopes.md";
                 return Err(check::invalid(config, "scope.enabled", &rule));
             }
             if data.is_some_and(ScopeFile::has_own_topics) {

@@ -240,7 +240,8 @@ fn a_late_message_is_not_excused_by_counting_it_as_lost() {
 
 #[test]
 fn the_manual_states_every_excuse() {
-    let manual = Vec::from_iter(include_str!("../../../../docs/DELIVERY.md").split_whitespace()).join(" ");
+    let manual =
+        Vec::from_iter(include_str!("../../../../docs/reference/delivery.md").split_whitespace()).join(" ");
     for description in EXCUSES {
         assert!(manual.contains(description.manual), "{:?}", description.excuse);
     }

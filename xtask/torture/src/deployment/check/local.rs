@@ -44,11 +44,13 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
         if connection.ending == Some(Ending::Closed) && is_working(history, client.host, end..end) {
             match is_told_of_gap(history, client, end) {
                 true => {
-                    findings.excuse("a subscriber that has missed a message (MQTT.md, Queues and losses)");
+                    findings.excuse(
+                        "a subscriber that has missed a message (reference/mqtt.md, Queues and losses)",
+                    );
                 }
                 false if has_misdated_will(history, client, start..end) => {
                     findings
-                        .excuse("a will that a wrong clock has kept as the retained value (MQTT.md, Wills and takeover)");
+                        .excuse("a will that a wrong clock has kept as the retained value (reference/mqtt.md, Wills and takeover)");
                 }
                 false => findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}")),
             }

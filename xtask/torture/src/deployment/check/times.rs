@@ -70,16 +70,18 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
     match (time.is_uncertain, is_right) {
         (false, true) => {}
-        (true, _) if may_be_uncertain => findings.excuse("an uncertain time (HISTORY.md, Wrong clocks)"),
+        (true, _) if may_be_uncertain => {
+            findings.excuse("an uncertain time (reference/history.md, Wrong clocks)")
+        }
         (false, false) if was_server_wrong => {
-            findings.excuse("a server's wrong clock (HISTORY.md, Wrong clocks)");
+            findings.excuse("a server's wrong clock (reference/history.md, Wrong clocks)");
         }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
     }
 }
 
 /// Returns the periods from each restart of the server across which its clock may have gone back, until a peer with a
-/// hardware clock has agreed with it (HISTORY.md, Wrong clocks).
+/// hardware clock has agreed with it (reference/history.md, Wrong clocks).
 fn distrust_periods(history: &History) -> impl Iterator<Item = Range<Duration>> {
     let is_wrong = |it: &&Disturbance| it.condition == Condition::WrongClock;
     let was_misdated = move |restart: &&Disturbance| {
@@ -111,9 +113,9 @@ fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &D
     let message = &history.messages[delivery.message];
     let arrived = history.transferred(history.origin(message), client.host, accepted).min(expiry);
     if client.connections.iter().any(|it| (message.sent[0]..arrived + TOLERANCE).contains(&it.period.end)) {
-        findings.excuse("a delivery that began before the expiry (MQTT.md, Expiry)");
+        findings.excuse("a delivery that began before the expiry (reference/mqtt.md, Expiry)");
     } else if history.is_age_unknown(client, message, delivery.at) {
-        findings.excuse("a clock that changed while a message waited (MQTT.md, Expiry)");
+        findings.excuse("a clock that changed while a message waited (reference/mqtt.md, Expiry)");
     } else {
         findings.blame(Violation::Expiry, client, &format!("got at {:.2?}", delivery.at), delivery.message);
     }
