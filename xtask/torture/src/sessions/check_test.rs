@@ -240,8 +240,11 @@ fn a_late_message_is_not_excused_by_counting_it_as_lost() {
 
 #[test]
 fn the_manual_states_every_excuse() {
-    let manual =
-        Vec::from_iter(include_str!("../../../../docs/reference/delivery.md").split_whitespace()).join(" ");
+    let pages = concat!(
+        include_str!("../../../../docs/reference/delivery.md"),
+        include_str!("../../../../docs/reference/failures.md"),
+    );
+    let manual = Vec::from_iter(pages.split_whitespace()).join(" ");
     for description in EXCUSES {
         assert!(manual.contains(description.manual), "{:?}", description.excuse);
     }

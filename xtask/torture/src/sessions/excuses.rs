@@ -1,7 +1,7 @@
 //! Decides whether a documented limit of the guarantees explains an anomaly.
 //!
 //! An excuse needs a fault of a gateway that had the client's session or the message, in the period in which it had them.
-//! Each one quotes the sentence of `docs/reference/delivery.md` that allows it.
+//! Each one quotes the sentence of `docs/reference/delivery.md` or `docs/reference/failures.md` that allows it.
 
 mod duplicates;
 mod handovers;

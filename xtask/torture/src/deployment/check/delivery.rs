@@ -93,27 +93,29 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
     let delivered = history.delivered(origin, client, acknowledged);
     if !is_subscription_known(history, client, message) {
         return Absence::Excused(
-            "a subscription that the publisher could not know (reference/delivery.md, limit 2)",
+            "a subscription that the publisher could not know (docs/reference/delivery.md#limits)",
         );
     }
     if message.topic.expires()
         && client.role.uses_mqtt()
         && delivered > published + LIFETIME - PROCESSING_TIME
     {
-        return Absence::Excused("the message's expiry (reference/mqtt.md, Expiry)");
+        return Absence::Excused("the message's expiry (docs/reference/mqtt.md#expiry)");
     }
     if message.topic.expires()
         && client.role.uses_mqtt()
         && history.is_age_unknown(client, message, delivered)
     {
-        return Absence::Excused("a clock that changed while a message waited (reference/mqtt.md, Expiry)");
+        return Absence::Excused(
+            "a clock that changed while a message waited (docs/reference/failures.md#wrong-clocks)",
+        );
     }
     if message.is_will {
         let period = published..published + PROCESSING_TIME;
         let is_listed = reported(history, |loss| loss.reporter == origin && loss.name == "wills") > 0;
         if history.had(origin, period, |it| it.is_down() || (it == Condition::FullDisk && is_listed)) {
             return Absence::Excused(
-                "a client that returned before its will was stored (reference/mqtt.md, Wills and takeover)",
+                "a client that returned before its will was stored (docs/reference/failures.md#wills)",
             );
         }
     }
@@ -125,7 +127,7 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
         .during(origin, acknowledged..arrived)
         .any(|it| it.period.start >= published && is_undone(it.condition))
     {
-        return Absence::Excused("a lost outbox (reference/delivery.md, limit 1)");
+        return Absence::Excused("a lost outbox (docs/reference/delivery.md#limits)");
     }
     // A capture's entries stay on the server's disk.
     let safe = if client.role == Role::Capture { Duration::MAX } else { delivered };
@@ -134,18 +136,19 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
         match loss.condition {
             Condition::Destroyed => {
                 return Absence::Excused(
-                    "a destroyed destination (reference/delivery.md, Loss by subscriber)",
+                    "a destroyed destination (docs/reference/delivery.md#loss-by-subscriber-and-failure)",
                 );
             }
             Condition::Restored(backup) if backup <= arrived && published <= loss.period.start => {
                 let compared = history.transferred(origin, client.host, loss.period.end);
                 if history.had(origin, backup..compared, |it| it.is_down() && it != Condition::Stopped) {
                     return Absence::Excused(
-                        "a restore that no publisher could count (reference/delivery.md, Loss by subscriber)",
+                        "a restore that no publisher could count (docs/reference/failures.md#restored-nodes)",
                     );
                 }
-                absence =
-                    Absence::Counted("a restored destination, and counted (reference/backup.md, Restoring)");
+                absence = Absence::Counted(
+                    "a restored destination, and counted (docs/reference/backup.md#restoring)",
+                );
             }
             _ => {}
         }
@@ -186,13 +189,13 @@ fn repetition_excuse(
     let sending = message.sent[0]..*message.sent.last()?;
     let was_forgotten = history.had(origin, sending, |it| it.loses_disk() || it == Condition::FullDisk);
     if message.sent.len() > 1 && (message.qos == 1 || was_forgotten) {
-        return Some("a publisher that resent a message (reference/mqtt.md, Exactly once)");
+        return Some("a publisher that resent a message (docs/reference/failures.md#duplicates)");
     }
     let is_exactly_once = client.role.uses_mqtt() && message.qos.min(client.qos) == 2;
     let was_interrupted =
         client.connections.iter().any(|it| (previous..previous + PROCESSING_TIME).contains(&it.period.end));
     if was_interrupted && !is_exactly_once {
-        return Some("a consumer that left before acknowledging (reference/delivery.md, Loss by subscriber)");
+        return Some("a consumer that left before acknowledging (docs/reference/failures.md#duplicates)");
     }
     let is_repeated = history.during(client.host, previous..delivery.at).any(|it| match it.condition {
         Condition::Restored(backup) => backup <= previous + SESSION_REPEAT_PERIOD,
@@ -209,12 +212,12 @@ fn repetition_excuse(
     let is_new_disk = history.had(client.host, message.sent[0]..delivery.at, Condition::loses_disk);
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some(
-            "a value that a new disk has fetched (reference/mqtt.md, Retained values after an outage)",
+            "a value that a new disk has fetched (docs/reference/failures.md#retained-values-after-an-outage)",
         );
     }
     if Topic::RETAINED.contains(&message.topic) && has_lookup_missed(history, client, delivery, previous) {
         return Some(
-            "a value that a later subscription did not find (reference/mqtt.md, Retained values after an outage)",
+            "a value that a later subscription did not find (docs/reference/failures.md#retained-values-after-an-outage)",
         );
     }
     let is_older_will = |it: &Delivery| {
@@ -227,14 +230,14 @@ fn repetition_excuse(
     let mut between = client.deliveries.iter().filter(|it| (previous..delivery.at).contains(&it.at));
     if client.role.uses_mqtt() && history.partner(origin).is_some() && between.any(is_older_will) {
         return Some(
-            "a status that an older will has followed (reference/mqtt.md, Retained values after an outage)",
+            "a status that an older will has followed (docs/reference/failures.md#retained-values-after-an-outage)",
         );
     }
     if is_repeated {
-        return Some("a gateway that lost its acknowledgements (reference/gateway.md, Disk writes)");
+        return Some("a gateway that lost its acknowledgements (docs/reference/failures.md#duplicates)");
     }
     (message.is_will && is_will_stored(history, message))
-        .then_some("a stored will (reference/mqtt.md, Wills and takeover)")
+        .then_some("a stored will (docs/reference/failures.md#wills)")
 }
 
 /// Returns whether a client has subscribed after getting a message at `previous`, but before the store had its value.
@@ -303,14 +306,16 @@ fn check_order(
     } else if history.messages[*newest].is_will
         && history.is_apart_from_partner(history.origin(message), message.sent[0])
     {
-        findings
-            .excuse("a will from a gateway that could not reach the client's (reference/delivery.md, Order)");
+        findings.excuse(
+            "a will from a gateway that could not reach the client's (docs/reference/failures.md#order)",
+        );
     } else if may_have_expired && message.sent.last() > history.messages[*newest].sent.first() {
-        findings.excuse("a resent message whose first copy had expired (reference/delivery.md, Order)");
+        findings.excuse("a resent message whose first copy had expired (docs/reference/failures.md#order)");
     } else if !is_subscription_known(history, client, message) {
-        findings.excuse("a backlog from before the subscription (reference/delivery.md, Parked backlogs)");
+        findings.excuse("a backlog from before the subscription (docs/reference/failures.md#restored-nodes)");
     } else if was_on_lost_disk(history, client, message, delivery.at) {
-        findings.excuse("a message from a lost disk that arrived after all (reference/delivery.md, Order)");
+        findings
+            .excuse("a message from a lost disk that arrived after all (docs/reference/failures.md#order)");
     } else {
         findings.blame(
             Violation::Order,

@@ -45,12 +45,12 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
             match is_told_of_gap(history, client, end) {
                 true => {
                     findings.excuse(
-                        "a subscriber that has missed a message (reference/mqtt.md, Queues and losses)",
+                        "a subscriber that has missed a message (docs/reference/mqtt.md#queues-and-losses)",
                     );
                 }
                 false if has_misdated_will(history, client, start..end) => {
                     findings
-                        .excuse("a will that a wrong clock has kept as the retained value (reference/mqtt.md, Wills and takeover)");
+                        .excuse("a will that a wrong clock has kept as the retained value (docs/reference/failures.md#wills)");
                 }
                 false => findings.add(Violation::Refusal, format!("{name} was disconnected at {end:.2?}")),
             }

@@ -62,7 +62,8 @@ fn possible_values(history: &History, site: SiteIndex, topic: Topic) -> Vec<Opti
     values
 }
 
-/// Returns whether a value was acknowledged, and a disk has had it ever since (reference/backup.md, Restoring).
+/// Returns whether a value was acknowledged, and a disk has had it ever since
+/// (docs/reference/backup.md#restoring).
 fn is_safe(history: &History, message: &Message) -> bool {
     let Some(acknowledged) = message.acknowledged else { return false };
     let origin = history.origin(message);
@@ -83,8 +84,8 @@ fn is_safe(history: &History, message: &Message) -> bool {
     })
 }
 
-/// Returns whether a board that was destroyed after `since` was retired before a replacement had its values (reference/scopes.md,
-/// Retained values).
+/// Returns whether a board that was destroyed after `since` was retired before a replacement had its values
+/// (docs/reference/scopes.md#retained-values).
 fn was_retired_first(history: &History, host: HostIndex, since: Duration) -> bool {
     history.disturbances.iter().enumerate().any(|(index, it)| {
         it.host == host

@@ -71,17 +71,17 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     match (time.is_uncertain, is_right) {
         (false, true) => {}
         (true, _) if may_be_uncertain => {
-            findings.excuse("an uncertain time (reference/history.md, Wrong clocks)")
+            findings.excuse("an uncertain time (docs/reference/history.md#wrong-clocks)")
         }
         (false, false) if was_server_wrong => {
-            findings.excuse("a server's wrong clock (reference/history.md, Wrong clocks)");
+            findings.excuse("a server's wrong clock (docs/reference/history.md#wrong-clocks)");
         }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
     }
 }
 
 /// Returns the periods from each restart of the server across which its clock may have gone back, until a peer with a
-/// hardware clock has agreed with it (reference/history.md, Wrong clocks).
+/// hardware clock has agreed with it (docs/reference/history.md#wrong-clocks).
 fn distrust_periods(history: &History) -> impl Iterator<Item = Range<Duration>> {
     let is_wrong = |it: &&Disturbance| it.condition == Condition::WrongClock;
     let was_misdated = move |restart: &&Disturbance| {
@@ -113,9 +113,10 @@ fn check_expiry(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &D
     let message = &history.messages[delivery.message];
     let arrived = history.transferred(history.origin(message), client.host, accepted).min(expiry);
     if client.connections.iter().any(|it| (message.sent[0]..arrived + TOLERANCE).contains(&it.period.end)) {
-        findings.excuse("a delivery that began before the expiry (reference/mqtt.md, Expiry)");
+        findings.excuse("a delivery that began before the expiry (docs/reference/mqtt.md#expiry)");
     } else if history.is_age_unknown(client, message, delivery.at) {
-        findings.excuse("a clock that changed while a message waited (reference/mqtt.md, Expiry)");
+        findings
+            .excuse("a clock that changed while a message waited (docs/reference/failures.md#wrong-clocks)");
     } else {
         findings.blame(Violation::Expiry, client, &format!("got at {:.2?}", delivery.at), delivery.message);
     }
