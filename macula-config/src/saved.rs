@@ -88,7 +88,7 @@ impl Config {
             let errors = match config.restore(&entries) {
                 Ok(()) => {
                     let mut errors = check::named_files(&config, &keys, scrutiny);
-                    errors.retain(|error| scrutiny != Scrutiny::Start || !is_of_restricting_file(error));
+                    errors.retain(|error| scrutiny != Scrutiny::Start || !concerns_restricting_file(error));
                     errors
                 }
                 Err(error) => vec![error],
@@ -102,7 +102,7 @@ impl Config {
     }
 }
 
-fn is_of_restricting_file(error: &ConfigError) -> bool {
+fn concerns_restricting_file(error: &ConfigError) -> bool {
     matches!(error, ConfigError::Invalid { key, .. } if is_restricting_file(key))
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn edit(request: &Request, mut edit: ConfigEdit) -> Result<Vec<
     };
     let known = gateway_errors(node);
     let change = node.operator().edit_config(&edit).map_err(|error| match error {
-        ConfigError::Invalid { key, .. } if is_of_pair(key) => advise(error.into()),
+        ConfigError::Invalid { key, .. } if names_certificate_or_key(key) => advise(error.into()),
         error => refusal(node, error),
     })?;
     let mut entries = change.entries().to_vec();
@@ -81,7 +81,7 @@ fn can_be_saved_for_later(node: &Node, key: &str) -> bool {
     config.check_savable(key).is_ok() && config.entry(key).is_ok_and(|entry| !entry.runtime)
 }
 
-fn is_of_pair(key: &str) -> bool {
+fn names_certificate_or_key(key: &str) -> bool {
     ADMIN_PAIR.contains(&key) || GATEWAY_PAIR.contains(&key) || RSA_PAIR.contains(&key)
 }
 

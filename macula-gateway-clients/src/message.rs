@@ -6,13 +6,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::pubsub::durable::{OutboxPosition, Series, Span};
+use macula::pubsub::clearing::{self, is_clearing};
+use macula::pubsub::durable::{OutboxPosition, SeriesLink, Span};
 pub use macula::pubsub::proxy::expiry::EXPIRES;
 pub use macula::pubsub::proxy::expiry::LINK_HEADER;
 use macula::pubsub::proxy::expiry::{self, LIFETIME};
 use macula::pubsub::{Envelope, Group, Headers, MESSAGE_ID, Payload, PublicationTime};
 use macula::{Message, Name, NodeId};
-use macula_http::retained::{QUALITY_HEADER, is_clearing};
 use macula_mqtt::QoS;
 
 use crate::clock;
@@ -24,7 +24,7 @@ use crate::quota::{Account, Charge};
 pub const PLUGIN_PATH: &str = "plugin-path";
 
 /// Internal header that records the publish QoS where it cannot be inferred.
-pub const QOS_HEADER: &str = QUALITY_HEADER;
+pub const QOS_HEADER: &str = clearing::QOS_HEADER;
 
 /// Value of [`QOS_HEADER`] for a QoS 1 message that only a connected member of a shared subscription may take. Older
 /// releases hide the header and ignore this value.
@@ -74,13 +74,13 @@ pub struct Position {
     pub source: u64,
     pub number: u64,
     /// The series of the message, starting with that of its topic.
-    pub series: Box<[Series]>,
+    pub series: Box<[SeriesLink]>,
     /// Whether a session has assigned the position instead, because the message passed through no outbox.
     pub is_assigned: bool,
 }
 
 impl Position {
-    pub fn new(publisher: &NodeId, position: OutboxPosition, series: Box<[Series]>) -> Self {
+    pub fn new(publisher: &NodeId, position: OutboxPosition, series: Box<[SeriesLink]>) -> Self {
         let source = hash(&[publisher.as_bytes(), &position.run.to_le_bytes()]);
         Self { source, number: position.sequence, series, is_assigned: false }
     }
@@ -92,7 +92,7 @@ impl Position {
 
     /// Returns the positions of one series that the message accounts for. Spans are stored, so their sources must not
     /// change.
-    pub fn span_in(&self, series: Series) -> Span {
+    pub fn span_in(&self, series: SeriesLink) -> Span {
         let offset = (u64::from(series.id) + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         series.span(self.source.wrapping_add(offset), self.number)
     }

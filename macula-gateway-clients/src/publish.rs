@@ -8,13 +8,13 @@ use futures_util::future::BoxFuture;
 use macula::authorization::Right;
 use macula::directory::DirectoryError;
 use macula::plugin::Rejection;
+use macula::pubsub::clearing::CLEARED;
 use macula::pubsub::durable::DurableError;
 use macula::pubsub::proxy::expiry;
 use macula::pubsub::{
     Acknowledged, MESSAGE_ID, MissHandler, MissReason, Payload, PublishError, Published, RetainError, Turn,
 };
 use macula::{Error, Name, Node, Publish};
-use macula_http::retained::CLEARED;
 use macula_mqtt::QoS;
 
 use crate::clock;

@@ -1,4 +1,4 @@
-//! Converts the sessions and messages of releases whose messages had no [`Series`].
+//! Converts the sessions and messages of releases whose messages had no [`SeriesLink`].
 //!
 //! Those gateways record a range of completed positions per publisher, and assume that the session was owed nothing between
 //! two arrivals. The two highest bits of a number are a *lane*. Lanes 1 and 2 repeat the positions of adopted backlogs, and
@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use macula::Name;
-use macula::pubsub::durable::{Series, Span};
+use macula::pubsub::durable::{SeriesLink, Span};
 use macula_gateway_clients::message::{Position, Routed};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -45,11 +45,11 @@ impl TopicSeries {
             if self.0.len() >= TOPICS_MAX {
                 self.0.clear();
             }
-            let id = Series::id_of(topic.as_str());
+            let id = SeriesLink::id_of(topic.as_str());
             let previous = self.0.insert((position.source, id), position.number);
             let distance =
                 previous.and_then(|previous| position.number.checked_sub(previous)?.try_into().ok());
-            position.series = [Series { id, distance: distance.unwrap_or(0) }].into();
+            position.series = [SeriesLink { id, distance: distance.unwrap_or(0) }].into();
         }
     }
 }
@@ -138,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_range_for_an_older_gateway_includes_no_other_message_of_the_session() {
-        let series = [Series { id: 1, distance: 9 }, Series { id: 2, distance: 4 }].into();
+        let series = [SeriesLink { id: 1, distance: 9 }, SeriesLink { id: 2, distance: 4 }].into();
         let position = Position { source: 8, number: 20, series, is_assigned: false };
         assert_eq!(range_of(&position, Some(2)), range(0, 17, 20));
         assert_eq!(range_of(&position, Some(3)), range(0, 20, 20));

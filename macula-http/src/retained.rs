@@ -1,8 +1,9 @@
-//! Lists retained values in bounded memory, and marks the messages that announce a cleared value.
+//! Lists retained values in bounded memory.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+pub use macula::pubsub::clearing::{CLEARED, QOS_HEADER as QUALITY_HEADER, is_clearing};
 use macula::pubsub::{Payload, RetainedLookup, RetainedMessage, SubscribeOptions};
 use macula::{Message, Name, Node, Realm};
 use macula_proto::sort::CollectTree as _;
@@ -10,19 +11,6 @@ use schemars::JsonSchema;
 
 use crate::answer::{self, JsonBody, LineSender};
 use crate::failure::Failure;
-
-/// The gateway's internal header, which its clients do not see.
-pub const QUALITY_HEADER: &str = "mqtt-qos";
-
-/// Value of a [`QUALITY_HEADER`] that marks an empty message as having cleared a retained value. Older releases hide
-/// the header and ignore this value.
-pub const CLEARED: &str = "cleared";
-
-/// Returns whether `message` announces that its topic's retained value was cleared.
-pub fn is_clearing(message: &Message) -> bool {
-    let is_mark = |name: &str, value: &[u8]| name == QUALITY_HEADER && value == CLEARED.as_bytes();
-    message.payload.is_empty() && message.headers.iter().any(|(name, value)| is_mark(name, value))
-}
 
 /// The values that match a pattern. Beyond the first few MiB, large ones have not been loaded.
 #[derive(Debug)]

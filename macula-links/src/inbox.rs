@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use macula::pubsub::clearing::{CLEARED, QOS_HEADER};
 use macula::pubsub::{Payload, PublicationTime, Sequence, Turn};
 use macula::{Error, Name, Publish};
 use macula_gateway_core::message::LINK_HEADER;
 use macula_gateway_core::publish::{PublishFailure, send};
-use macula_http::retained::{CLEARED, QUALITY_HEADER};
 use macula_proto::erase::boxed;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::task::JoinSet;
@@ -477,7 +477,7 @@ impl Importer {
         lifetime::import(&self.link.hub.node, &mut payload.headers);
         // Another mesh forwards this mark among the headers, but a broker only sets the retain flag.
         if message.is_cleared && subscriptions::is_bridge(&self.link.name) {
-            payload = payload.header(QUALITY_HEADER, CLEARED);
+            payload = payload.header(QOS_HEADER, CLEARED);
         }
         payload
     }

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::pubsub::clearing::is_clearing;
 use macula::pubsub::durable::{DropReason, OutboxPosition};
 use macula::pubsub::{MESSAGE_ID, PublicationTime};
 use macula::{Error, Message, Name, Realm};
 use macula_gateway_core::message::LINK_HEADER;
-use macula_http::retained::is_clearing;
 use macula_proto::report;
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -369,7 +369,7 @@ impl Replica {
                 self.on_changed(now, from, id, &change, is_forwarded);
             }
             Message::Whole { id, change, wants_reply } => self.on_whole(now, from, &id, &change, wants_reply),
-            Message::Keep { id, change } => self.on_keep(now, from, &id, &change),
+            Message::Keep { id, change } => self.on_spare_copy(now, from, &id, &change),
             Message::SkipSync => self.peers.peer(from).skips_sync = true,
             Message::Save(number) => {
                 self.saves.on_save(&mut self.peers, &self.table, from, number, skips_sync);

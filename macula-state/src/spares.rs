@@ -27,7 +27,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_keep(&mut self, now: Now, from: NodeId, id: &ObjectId, change: &Delta) {
+    pub(super) fn on_spare_copy(&mut self, now: Now, from: NodeId, id: &ObjectId, change: &Delta) {
         if self.apply_remote(now, from, id, change, true) {
             // The writer may fail before it reaches a replica.
             self.follows.mark_unreplicated(id);

@@ -21,7 +21,7 @@ use crate::mesh_time::ClockReading;
 use crate::object::ObjectId;
 use crate::selection::Selection;
 
-/// Time after which an unanswered request is repeated. A broken connection does so at once.
+/// Time after which an unanswered request is repeated. After a broken connection, it is repeated at once.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This node's watch of one realm.

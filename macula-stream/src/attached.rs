@@ -75,7 +75,7 @@ struct Arrivals {
     /// Sorted by ordinal. Live messages on different topics may overtake each other, and the stream.
     waiting: VecDeque<Arrival>,
     bytes: usize,
-    /// The highest ordinal that the stream's receiver has had.
+    /// The highest ordinal that has reached the stream's receiver.
     last: Option<u64>,
 }
 

@@ -84,7 +84,10 @@ pub use metrics::DurableMetrics;
 pub use names::{CAPTURE_PREFIX, GATEWAY_SUBSCRIPTION, LINK_PREFIX, UNROUTED_QUEUE};
 pub use position::{DurableCopy, OutboxPosition};
 pub use publish::{Placement, Recorded};
-pub use series::Series;
+pub use series::SeriesLink;
+/// The former name of [`SeriesLink`].
+#[doc(no_inline)]
+pub use series::SeriesLink as Series;
 pub use service::{Durable, Environment};
 pub use spans::{Span, SpanSet, SpanTracker};
 pub use store::LossJournal;

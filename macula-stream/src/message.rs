@@ -44,7 +44,7 @@ pub(crate) struct Content {
     pub(crate) payload: Payload,
     pub(crate) is_retained: bool,
     pub(crate) is_acknowledged: bool,
-    /// The encoded list of [`Series`](crate::Series).
+    /// The encoded list of [`SeriesLink`](crate::SeriesLink).
     pub(crate) series: Bytes,
     pub(crate) time: Option<PublicationTime>,
 }

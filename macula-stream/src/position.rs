@@ -6,7 +6,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use macula_proto::NodeId;
 use macula_pubsub::Message;
 
-use crate::Series;
+use crate::SeriesLink;
 use crate::series::{SERIES_BYTES, SERIES_MAX};
 use crate::store::Origin;
 
@@ -73,8 +73,8 @@ impl OutboxPosition {
     }
 
     /// Returns the series of a message, starting with that of its topic. Older publishers list none.
-    pub fn series_of(message: &Message) -> impl Iterator<Item = Series> {
-        Series::decode(split_series(&message.outbox_position).1)
+    pub fn series_of(message: &Message) -> impl Iterator<Item = SeriesLink> {
+        SeriesLink::decode(split_series(&message.outbox_position).1)
     }
 
     /// Returns the number of the directive for which the publisher has sent an [adopted](DurableCopy::is_adopted) copy.

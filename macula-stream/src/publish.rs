@@ -17,7 +17,7 @@ use crate::interest::Matches;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
-use crate::{DurableError, Exemption, Outgoing, Series, position, unrouted};
+use crate::{DurableError, Exemption, Outgoing, SeriesLink, position, unrouted};
 
 /// How long a publish that is not local first waits for a subscribing node before falling back to syncing the outbox.
 /// The wait is skipped for nodes whose backlog is older than this.
@@ -92,7 +92,7 @@ impl Shared {
             return Ok(None);
         }
         if is_unrouted && series_ids.is_empty() {
-            series_ids.push(Series::id_of(message.topic.as_str()));
+            series_ids.push(SeriesLink::id_of(message.topic.as_str()));
         }
         if let Some(Exemption::Skipped(name)) = message.exemption {
             let ledger = self.store.ledger();

@@ -15,15 +15,15 @@ use crate::Span;
 /// Maximum number of series per message.
 pub(crate) const SERIES_MAX: usize = 8;
 
-/// Size of an encoded [`Series`].
+/// Size of an encoded [`SeriesLink`].
 pub(crate) const SERIES_BYTES: usize = 8;
 
 /// Number of series at which a tracker forgets the less recent half.
 const TRACKED_MAX: usize = 57_000;
 
-/// A message's place among its publisher's messages on one topic, or among those that match one pattern.
+/// A link from a message to its predecessor in a *series*: the publisher's messages on one topic or pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Series {
+pub struct SeriesLink {
     /// The [id](Self::id_of) of the topic or pattern.
     pub id: u32,
     /// Difference from the position of the previous message in the series, or zero if that is unknown.
@@ -36,7 +36,7 @@ pub(crate) struct SeriesTracker {
     last: HashMap<u32, u64>,
 }
 
-impl Series {
+impl SeriesLink {
     /// Returns the id of the series of a topic or pattern.
     pub fn id_of(name: &str) -> u32 {
         crc32fast::hash(name.as_bytes())
@@ -70,7 +70,7 @@ impl SeriesTracker {
         let mut list = Vec::with_capacity(ids.len() * SERIES_BYTES);
         for &id in ids {
             let distance = self.last.get(&id).and_then(|last| position.checked_sub(*last)?.try_into().ok());
-            Series { id, distance: distance.unwrap_or(0) }.encode(&mut list);
+            SeriesLink { id, distance: distance.unwrap_or(0) }.encode(&mut list);
         }
         list
     }
@@ -93,7 +93,7 @@ mod tests {
     fn store(tracker: &mut SeriesTracker, ids: &[u32], position: u64) -> Vec<u64> {
         let list = tracker.list(ids, position);
         tracker.advance(ids, position);
-        Series::decode(&list).map(|series| series.span((), position).first).collect()
+        SeriesLink::decode(&list).map(|series| series.span((), position).first).collect()
     }
 
     #[test]

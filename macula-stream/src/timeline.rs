@@ -175,7 +175,7 @@ impl Timeline {
             && peer.agrees_with(Period { correction: self.wall_lead, ..self.current })
     }
 
-    /// Returns whether the current time is that of a peer.
+    /// Returns whether the current time comes from a peer's clock.
     pub(crate) const fn is_borrowed(&self) -> bool {
         self.current.is_confirmed && !self.current.is_trusted
     }

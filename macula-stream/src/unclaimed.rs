@@ -50,8 +50,8 @@ pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderI
     Some(ledger.add_reader(destination))
 }
 
-/// Records that a further number of the queue's `messages` have reached the subscription, among them all that match
-/// `patterns`.
+/// Adds `messages` to the count of messages that the subscription has claimed from `queue`, and marks `patterns` as
+/// fully claimed.
 pub(crate) fn record_claim(ledger: &mut Ledger, queue: ReaderId, patterns: &[String], messages: u64) {
     if messages > 0 {
         ledger.set_idle(queue, 0);

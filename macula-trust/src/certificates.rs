@@ -376,7 +376,7 @@ impl CertificateManager {
         // An issuer that missed a rotation may have signed a later certificate for this node with the former
         // authority's key. Other nodes would treat that certificate as the current one.
         let is_shadowed =
-            self.store.chain(&own.id()).is_some_and(|chain| self.is_of_former_authority(&chain));
+            self.store.chain(&own.id()).is_some_and(|chain| self.is_signed_by_former_authority(&chain));
         let is_outdated = self.is_outdated()
             || is_shadowed
             || self.gate.sealer.ring().lacks(self.store.realm_keys().0, &self.claims());
@@ -396,10 +396,10 @@ impl CertificateManager {
 
     /// Returns whether the authority was replaced since this node's certificate was issued.
     fn is_outdated(&self) -> bool {
-        self.is_of_former_authority(self.transport.identity().chain())
+        self.is_signed_by_former_authority(self.transport.identity().chain())
     }
 
-    fn is_of_former_authority(&self, chain: &[CertificateDer<'_>]) -> bool {
+    fn is_signed_by_former_authority(&self, chain: &[CertificateDer<'_>]) -> bool {
         let current = self.current_authority().and_then(|current| self.checker(&[current]));
         current.is_some_and(|current| current.check(chain).is_err())
     }

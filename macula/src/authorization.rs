@@ -83,7 +83,7 @@ impl Operator<'_> {
         let inner = self.node.inner.clone();
         // A task finishes even if the caller leaves, so that the file and the policy in force stay the same.
         let deploying = async move {
-            if let Some(wait) = inner.restoration.as_ref().and_then(|it| it.clock_wait()) {
+            if let Some(wait) = inner.restoration.as_ref().and_then(|it| it.clock_wait_reason()) {
                 return Err(DeployError::Clock(wait));
             }
             inner.authorization.deployed.deploy(&*inner.signer, inner.clock.unix(), text, is_forced).await

@@ -2,6 +2,7 @@
 //!
 //! Start with [`Node::publish`] and [`Node::subscribe`].
 
+pub mod clearing;
 pub mod durable;
 pub(crate) mod message;
 pub mod proxy;

@@ -1,6 +1,6 @@
 //! Decides which messages a gateway's copy of a session still needs, and which of them another copy lacks.
 //!
-//! Each message accounts for a span of its publisher's positions: those since the previous message of one [`Series`].
+//! Each message accounts for a span of its publisher's positions: those since the previous message of one [series](SeriesLink).
 //! Completing the message adds exactly that span to the completed set. The publisher vouches for the span, so the set is
 //! true on every gateway, whatever the path and order of arrival, and two sets merge by union. Forgetting a span can
 //! cause a duplicate, but no loss.
@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use macula::pubsub::Pattern;
-use macula::pubsub::durable::{Series, Span, SpanSet};
+use macula::pubsub::durable::{SeriesLink, Span, SpanSet};
 use macula_gateway_clients::message::{Position, Routed};
 use macula_proto::SmallMap;
 
@@ -111,9 +111,9 @@ impl SessionBacklog {
             let is_stripped = position.series.is_empty() && !position.is_assigned;
             let matching = is_stripped.then(|| {
                 let patterns = self.subscribed.iter().filter(|(_, pattern)| pattern.matches(&message.topic));
-                patterns.map(|(id, _)| *id).chain([Series::id_of(message.topic.as_str())])
+                patterns.map(|(id, _)| *id).chain([SeriesLink::id_of(message.topic.as_str())])
             });
-            let restored = matching.into_iter().flatten().map(|id| Series { id, distance: 0 });
+            let restored = matching.into_iter().flatten().map(|id| SeriesLink { id, distance: 0 });
             let series = position.series.iter().copied().chain(restored);
             series.map(|series| position.span_in(series)).chain([position.span()])
         })
@@ -323,8 +323,8 @@ mod tests {
         let mut last = BTreeMap::new();
         let publish = |((topic, knows_pattern), number): ((u32, bool), u32)| {
             let ids = [topic].into_iter().chain((knows_pattern && topic < 3).then_some(PATTERN));
-            let series =
-                ids.map(|id| Series { id, distance: last.insert(id, number).map_or(0, |it| number - it) });
+            let series = ids
+                .map(|id| SeriesLink { id, distance: last.insert(id, number).map_or(0, |it| number - it) });
             let position =
                 Position { source: 1, number: number.into(), series: series.collect(), is_assigned: false };
             let origin = Origin { publisher: NodeId::from_bytes([1; 32]), epoch: 1, sequence: 0 };

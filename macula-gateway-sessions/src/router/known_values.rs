@@ -8,10 +8,10 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::ops::Range;
 use std::time::Duration;
 
+use macula::pubsub::clearing::is_clearing;
 use macula::pubsub::{RetainedEntry, RetainedLookup};
 use macula::{Message, Name, NodeId};
 use macula_gateway_clients::message::qos_header;
-use macula_http::retained::is_clearing;
 use macula_mqtt::QoS;
 use macula_proto::UnixMillis;
 use tokio::time::Instant;

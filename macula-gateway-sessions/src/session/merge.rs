@@ -160,11 +160,11 @@ impl SessionState {
         self.exchanges.forget_reused();
         let own = self.snapshot();
         self.refill(&[own], false);
-        self.count_own_shortfall();
+        self.count_replica_drops();
     }
 
     /// Counts the messages that this gateway has dropped as a replica, once it is known that no other owner has them.
-    pub(super) fn count_own_shortfall(&mut self) {
+    pub(super) fn count_replica_drops(&mut self) {
         if self.ownership.is_owner() && self.is_persistent() {
             let shortfall = self.queue.remember().take_shortfall();
             self.count_shortfall(&shortfall);

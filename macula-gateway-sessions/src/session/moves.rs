@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::delivery::SessionName;
 
-/// Number of moves in a series at which it is reported.
+/// Number of moves in a streak at which it is reported.
 const REPORTED_MOVES_MIN: u32 = 3;
 
-/// Time without a move that ends a series.
+/// Time without a move that ends a streak.
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 
 /// Maximum number of clients that are tracked.
@@ -20,10 +20,10 @@ const CLIENTS_MAX: usize = 256;
 
 /// The recent occasions on which another gateway has taken over a client that was connected here.
 #[derive(Default)]
-pub(super) struct Moves(Mutex<BTreeMap<SessionName, Series>>);
+pub(super) struct Moves(Mutex<BTreeMap<SessionName, MoveStreak>>);
 
 #[derive(Clone, Copy)]
-pub(crate) struct Series {
+pub(crate) struct MoveStreak {
     pub(super) moves: u32,
     pub(super) gateway: NodeId,
     last_at: Instant,
@@ -32,19 +32,19 @@ pub(crate) struct Series {
 impl Moves {
     pub(super) fn record(&self, name: &SessionName, gateway: NodeId) {
         let mut all = self.0.lock();
-        all.retain(|_, series| series.last_at.elapsed() < QUIET_PERIOD);
-        let moves = all.remove(name).map_or(1, |series| series.moves.saturating_add(1));
+        all.retain(|_, streak| streak.last_at.elapsed() < QUIET_PERIOD);
+        let moves = all.remove(name).map_or(1, |streak| streak.moves.saturating_add(1));
         if all.len() < CLIENTS_MAX {
-            all.insert(name.clone(), Series { moves, gateway, last_at: Instant::now() });
+            all.insert(name.clone(), MoveStreak { moves, gateway, last_at: Instant::now() });
         }
     }
 
     /// Returns the client that moves most often, if any keeps moving.
-    pub(super) fn worst(&self) -> Option<(SessionName, Series)> {
+    pub(super) fn worst(&self) -> Option<(SessionName, MoveStreak)> {
         let all = self.0.lock();
         let current = all
             .iter()
             .filter(|(_, it)| it.moves >= REPORTED_MOVES_MIN && it.last_at.elapsed() < QUIET_PERIOD);
-        current.max_by_key(|(_, series)| series.moves).map(|(name, series)| (name.clone(), *series))
+        current.max_by_key(|(_, streak)| streak.moves).map(|(name, streak)| (name.clone(), *streak))
     }
 }

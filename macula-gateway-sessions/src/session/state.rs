@@ -394,7 +394,7 @@ impl SessionState {
     }
 
     /// Records the spans of a duplicate if its original is completed, which may have had other ones.
-    pub(super) fn skip_duplicate(&mut self, message: &Routed) {
+    pub(super) fn complete_duplicate(&mut self, message: &Routed) {
         if let Some(backlog) = self.queue.backlog().filter(|backlog| backlog.is_completed(message)) {
             self.complete(&backlog.spans_of(message), None);
         }
@@ -552,7 +552,7 @@ impl SessionState {
             }
             // A resent or late duplicate must not be acknowledged before the original is on disk.
             Pushed::Known => {
-                spare.iter().for_each(|incoming| self.skip_duplicate(&incoming.message));
+                spare.iter().for_each(|incoming| self.complete_duplicate(&incoming.message));
                 if let Some(writer) = self.stored.writer.as_ref().filter(|_| message.is_awaited()) {
                     writer.promise(message.clone());
                 }

@@ -294,7 +294,7 @@ impl Sessions {
                 for ((session, _), rival) in batch.iter().zip(answers) {
                     let mut state = session.state.lock();
                     let decision = state.ownership.on_answers(rival, self.replication().uptime());
-                    state.count_own_shortfall();
+                    state.count_replica_drops();
                     self.carry_out(session, state, decision);
                     if decision == Decision::Replicate {
                         reclaimed.push(session.clone());

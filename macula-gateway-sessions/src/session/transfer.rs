@@ -303,7 +303,7 @@ impl<'a> Transfer<'a> {
             state.complete_message(&delivery.message);
             return false;
         }
-        state.skip_duplicate(&delivery.message);
+        state.complete_duplicate(&delivery.message);
         is_lacking
     }
 

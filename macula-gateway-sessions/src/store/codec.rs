@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use macula::pubsub::durable::{Series, Span};
+use macula::pubsub::durable::{SeriesLink, Span};
 use macula::pubsub::{Payload, PublicationTime};
 use macula::{Name, NodeId};
 use macula_gateway_clients::message::{Origin, Position, Routed};
@@ -122,7 +122,7 @@ fn read_position(mut bytes: &[u8]) -> Option<Position> {
     let is_assigned = bytes.len() == ASSIGNED_NUMBER_BYTES;
     let number = bytes.try_get_uint_le(if is_assigned { ASSIGNED_NUMBER_BYTES } else { 8 }).ok()?;
     let Span { source, last: number, .. } = legacy::without_lane(Span::at(source, number));
-    Some(Position { source, number, series: Series::decode(bytes).collect(), is_assigned })
+    Some(Position { source, number, series: SeriesLink::decode(bytes).collect(), is_assigned })
 }
 
 fn write_position(position: &Position, bytes: &mut Vec<u8>) {

@@ -364,7 +364,7 @@ fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {
 #[cfg(test)]
 mod tests {
     use macula::NodeId;
-    use macula::pubsub::durable::Series;
+    use macula::pubsub::durable::SeriesLink;
     use macula::pubsub::{Payload, PublicationTime};
     use macula_gateway_clients::message::{Origin, Position};
     use proptest::prelude::*;
@@ -437,7 +437,7 @@ mod tests {
             routed.position = position.map(|(source, number, series)| Position {
                 source,
                 number: number.into(),
-                series: series.into_iter().flatten().map(|(id, distance)| Series { id, distance }).collect(),
+                series: series.into_iter().flatten().map(|(id, distance)| SeriesLink { id, distance }).collect(),
                 is_assigned: series.is_none(),
             });
             routed.time = PublicationTime::from_wire(key >> 14);

@@ -376,7 +376,7 @@ impl House {
         let name = topics::name(topic).unwrap();
         if retain && payload.is_empty() {
             self.node.clear_retained(self.node.realm(), name.as_str()).await.unwrap();
-            content = content.header("mqtt-qos", macula_http::retained::CLEARED);
+            content = content.header("mqtt-qos", macula::pubsub::clearing::CLEARED);
         } else if qos == 2 {
             content = content.header("mqtt-qos", "2");
         }

@@ -229,7 +229,7 @@ impl Lookups {
         self.misses.pop_front()
     }
 
-    /// Returns whether the broker has reached a lookup without answering it.
+    /// Returns whether a lookup is unanswered although the broker has processed all packets before it.
     pub(super) fn is_pending(&self) -> bool {
         self.open.iter().any(|open| open.wait.is_some() && open.is_reached)
     }

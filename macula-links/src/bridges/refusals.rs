@@ -33,8 +33,8 @@ const REFUSALS_BEFORE_SKIPPING: u64 = 3;
 /// Maximum time for which a topic's messages are dropped without trying one.
 const SKIPPING_MAX: Duration = Duration::from_secs(600);
 
-/// Payload size up to which a refusal is not blamed on the size.
-const SMALL_BYTES: usize = 1_024;
+/// Largest payload that every broker is assumed to accept.
+const SAFE_PAYLOAD_BYTES_MAX: usize = 1_024;
 
 /// Time within which a closed connection counts against a message with QoS 0.
 const RECENT: Duration = Duration::from_secs(3);
@@ -174,7 +174,7 @@ impl Refusals {
     }
 
     /// Keeps the next closed connection from being held against the messages that were written so far.
-    pub(super) fn acquit_recent(&mut self) {
+    pub(super) fn forget_recent_messages(&mut self) {
         self.recent.clear();
     }
 
@@ -182,7 +182,8 @@ impl Refusals {
     pub(super) fn closed(&mut self, now: Instant) {
         self.closes.retain(|_, at| *at + RETRY_AFTER > now);
         for (key, _) in std::mem::take(&mut self.recent).into_iter().filter(|(_, at)| *at + RECENT >= now) {
-            // A message that was too small for its topic's record must not widen that on so little evidence.
+            // The topic is already suspected from some payload size on. One closed connection does not justify
+            // extending the suspicion to all sizes.
             if self.topics.get(&key).is_some_and(|record| record.is_suspected) {
                 continue;
             }
@@ -314,5 +315,5 @@ pub(super) fn warning(topics: &[RefusedTopic]) -> Option<String> {
 }
 
 fn bytes_min(publication: &Publication) -> usize {
-    Some(publication.payload.len()).filter(|bytes| *bytes > SMALL_BYTES).unwrap_or(0)
+    Some(publication.payload.len()).filter(|bytes| *bytes > SAFE_PAYLOAD_BYTES_MAX).unwrap_or(0)
 }

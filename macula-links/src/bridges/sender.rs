@@ -470,7 +470,7 @@ impl Sender {
             self.unconfirmed = Unconfirmed::None;
             self.refusals.progressed();
             if self.precedes_suspect() {
-                self.refusals.acquit_recent();
+                self.refusals.forget_recent_messages();
             }
         }
         let is_read = |sent: &InFlight| sent.is_pinged && sent.header.form.qos == QoS::AtMostOnce;

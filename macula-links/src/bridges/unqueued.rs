@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Message;
+use macula::pubsub::clearing::is_clearing;
 use macula::pubsub::{Pattern, PublicationTime, RetainedEntry};
 use macula_gateway_core::hash::hash;
 use macula_gateway_core::message::QOS_HEADER;
-use macula_http::retained::is_clearing;
 use macula_mqtt::topics;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;

@@ -355,7 +355,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
 
     /// Returns once `peer` is silent, or has no connection at or after `connect_by`.
     async fn unresponsive(&self, peer: NodeId, connect_by: Instant) {
-        // The members of a scope stay connected, so one that is not is absent.
+        // Members of a scope stay connected to each other, so a missing connection means that the member is absent.
         let may_connect = self.core.scope().is_none_or(|scope| !scope.has_member(&peer));
         while !self.is_silent(&peer)
             && (self.core.transport.is_connected(&peer) || (may_connect && Instant::now() < connect_by))

@@ -16,7 +16,7 @@ use crate::boundary::Boundary;
 use crate::names::backlog_name;
 use crate::series::SERIES_MAX;
 use crate::store::{Ledger, Reader, ReaderId};
-use crate::{Outgoing, Series};
+use crate::{Outgoing, SeriesLink};
 
 /// Number of slots in the negative cache of unmatched topics.
 const MISSES: usize = 4_096;
@@ -45,7 +45,7 @@ pub(crate) struct Matches {
     pub(crate) readers: Vec<ReaderId>,
     /// This node's proxy, if it can do with the live copy when the log has no room.
     pub(crate) optional: Option<ReaderId>,
-    /// The ids of the message's [`Series`], or none if no reader is a proxy.
+    /// The ids of the message's [series](SeriesLink), or none if no reader is a proxy.
     pub(crate) series_ids: Vec<u32>,
 }
 
@@ -179,7 +179,7 @@ impl Matcher {
         }
         series_ids.sort_unstable();
         series_ids.dedup();
-        series_ids.insert(0, Series::id_of(message.topic.as_str()));
+        series_ids.insert(0, SeriesLink::id_of(message.topic.as_str()));
         series_ids.truncate(SERIES_MAX);
         Matches { readers, optional, series_ids }
     }
@@ -249,7 +249,7 @@ fn index<'a>(
                 filter: filter.clone(),
                 is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
                 is_proxy,
-                series_id: (is_proxy && !pattern.is_exact()).then(|| Series::id_of(pattern.as_str())),
+                series_id: (is_proxy && !pattern.is_exact()).then(|| SeriesLink::id_of(pattern.as_str())),
                 is_internal,
                 user: destination.user.clone(),
                 permit: Permit::default(),

@@ -21,7 +21,7 @@ pub(crate) enum Refusal {
     Disk(String),
 }
 
-/// What the ledger knows about the space for the log.
+/// The disk space for the log, as last measured.
 pub(super) struct Space {
     /// The size of the log plus the free space on its disk, at the last check.
     pub(super) available_bytes: u64,

@@ -334,7 +334,8 @@ impl Table {
         self.sum
     }
 
-    /// Returns the notices that were added since the table had `sum`, or none if that was not recently.
+    /// Returns the notices added since the table's checksum was `sum`. The result is empty if `sum` is no longer in the
+    /// history.
     pub(crate) fn added_since(&self, sum: u64) -> Vec<Notice> {
         let later = self.history.iter().skip_while(|(before, _)| *before != sum);
         let hashes: BTreeSet<NoticeHash> = later.map(|(_, hash)| *hash).collect();

@@ -79,7 +79,7 @@ struct Rule {
     consent: Consent,
 }
 
-/// What the requester needs besides the policy's grant.
+/// The role that a requester needs in addition to the policy's grant.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Standing {
     /// Nothing.

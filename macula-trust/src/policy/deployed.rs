@@ -233,7 +233,7 @@ impl DeployedPolicy {
     pub fn problem(&self) -> Option<DeploymentProblem> {
         let state = self.state.lock();
         match &state.current {
-            Some((deployment, _)) if self.is_of_this_mesh(deployment) => None,
+            Some((deployment, _)) if self.belongs_to_this_mesh(deployment) => None,
             Some((_, Some(_))) => Some(DeploymentProblem::OtherMesh),
             _ => state.revoked_signer.map(DeploymentProblem::RevokedSigner),
         }
@@ -437,11 +437,11 @@ impl DeployedPolicy {
     /// Reads the current deployment and its policy, unless it comes from another mesh.
     fn with_current<T>(&self, read: impl FnOnce(&Deployment, Option<&Arc<Policy>>) -> T) -> Option<T> {
         let state = self.state.lock();
-        let (deployment, policy) = state.current.as_ref().filter(|(it, _)| self.is_of_this_mesh(it))?;
+        let (deployment, policy) = state.current.as_ref().filter(|(it, _)| self.belongs_to_this_mesh(it))?;
         Some(read(deployment, policy.as_ref()))
     }
 
-    fn is_of_this_mesh(&self, deployment: &Deployment) -> bool {
+    fn belongs_to_this_mesh(&self, deployment: &Deployment) -> bool {
         match &deployment.mesh {
             Some(authority) => self.statuses.has_had(authority),
             None => matches!(

@@ -12,7 +12,9 @@ pub use macula_stream::{
 };
 // For the gateway.
 #[doc(no_inline)]
-pub use macula_stream::{DurableCopy, LossJournal, OutboxPosition, Series, Span, SpanSet, SpanTracker};
+pub use macula_stream::{
+    DurableCopy, LossJournal, OutboxPosition, Series, SeriesLink, Span, SpanSet, SpanTracker,
+};
 
 #[cfg(doc)]
 use crate::Error;

@@ -9,7 +9,8 @@ use crate::Node;
 use crate::node::wiring::scope::NOT_IMPORTED;
 
 pub(super) fn explain(node: &Node, trace: &mut Trace) {
-    let mut reasons = Vec::from_iter(node.operator().scope().and_then(|scope| of_own_scope(scope, trace)));
+    let mut reasons =
+        Vec::from_iter(node.operator().scope().and_then(|scope| reason_in_own_scope(scope, trace)));
     let is_boundary =
         |answer: &TracedAnswer| matches!(answer, TracedAnswer::Refused(why) if why.contains(NOT_IMPORTED));
     for id in trace.nodes.iter().filter(|node| is_boundary(&node.answer)).map(|node| node.id) {
@@ -30,7 +31,7 @@ pub(super) fn explain(node: &Node, trace: &mut Trace) {
     }
 }
 
-fn of_own_scope(scope: &Scope, trace: &Trace) -> Option<TraceReason> {
+fn reason_in_own_scope(scope: &Scope, trace: &Trace) -> Option<TraceReason> {
     let name = scope.name();
     let mut subject = TraceSubject { cause: TraceCause::Scope, node: None, alternative: None };
     if trace.realm != *scope.realm() {

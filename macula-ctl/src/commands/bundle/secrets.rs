@@ -110,21 +110,21 @@ fn start_of_key(text: &str) -> usize {
     let own_line = text.rfind('\n').map_or(0, |end| end + 1);
     let mut above = text[..own_line].split_inclusive('\n').rev();
     let last = above.next().map_or(0, str::len);
-    let full: usize = above.take_while(|line| is_of_key(line)).map(str::len).sum();
+    let full: usize = above.take_while(|line| looks_like_pem_data(line)).map(str::len).sum();
     if last == 0 { text.len() } else { own_line - last - full }
 }
 
 /// Returns the end offset of a key whose BEGIN line precedes `text`.
 fn end_of_key(text: &str) -> usize {
     let lines = || text.split_inclusive('\n');
-    let full = lines().skip(1).take_while(|line| is_of_key(line)).count();
+    let full = lines().skip(1).take_while(|line| looks_like_pem_data(line)).count();
     let count = if full == 0 { 1 } else { full + 2 };
     let length: usize = lines().take(count).map(str::len).sum();
     text[..length].trim_end_matches('\n').len()
 }
 
 /// Returns whether a line looks like a full line of PEM data, with or without a log prefix.
-fn is_of_key(line: &str) -> bool {
+fn looks_like_pem_data(line: &str) -> bool {
     let is_between = |c: char| !(c.is_ascii_alphanumeric() || "+/=".contains(c));
     let is_long =
         |word: &str| word.len() >= KEY_LINE_CHARS_MIN && word.contains(|c: char| c.is_ascii_uppercase());

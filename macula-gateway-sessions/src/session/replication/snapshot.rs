@@ -208,7 +208,7 @@ impl Snapshot {
     }
 }
 
-/// Converts a message's expiry from a clock that showed `theirs` to one that shows `ours`.
+/// Converts a message's expiry between two clocks, given simultaneous readings `theirs` and `ours`.
 fn convert_expiry(headers: &mut Headers, theirs: Duration, ours: Duration) {
     if let Some(expires) = expiry::read(headers, EXPIRES).filter(|_| theirs.abs_diff(ours) >= SKEW_MIN) {
         expiry::write(headers, EXPIRES, expires.saturating_add(ours).saturating_sub(theirs));

@@ -171,7 +171,7 @@ impl SessionState {
     /// Queues a message from the spill, and returns `false` if there is no room.
     fn queue_spilled(&mut self, incoming: Incoming) -> bool {
         if self.queue.has_had(&incoming.message) {
-            self.skip_duplicate(&incoming.message);
+            self.complete_duplicate(&incoming.message);
             return true;
         }
         // The queue of an offline client is checked when it connects.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula::authorization::{Principal, Right};
-use macula::pubsub::durable::Series;
+use macula::pubsub::durable::SeriesLink;
 use macula_gateway_clients::clock::unix_millis;
 use macula_gateway_clients::namespace::Namespace;
 
@@ -150,7 +150,7 @@ impl SessionState {
         let node = self.replication.node();
         let me = Principal::Node(node.node_id());
         for part in Namespace::of(node).mesh_patterns(&subscription.pattern).unwrap_or_default() {
-            let series = Series::id_of(part.as_str());
+            let series = SeriesLink::id_of(part.as_str());
             match is_whole && node.operator().allows(&me, &node.realm(), Right::Subscribe, part.as_str()) {
                 true => self.queue.remember().subscribe(series, &subscription.pattern),
                 false => self.queue.remember().unsubscribe(series),

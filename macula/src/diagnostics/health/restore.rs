@@ -30,7 +30,7 @@ impl Node {
         let restoration = self.inner.restoration.as_ref()?;
         let record = restoration.record();
         if record.is_copy {
-            return restoration.member_wait().map(|wait| Finding::warning(RESTORE, wait, ADVICE));
+            return restoration.member_wait_reason().map(|wait| Finding::warning(RESTORE, wait, ADVICE));
         }
         let taken = UtcDateTime::from_unix_timestamp((record.taken_ms / 1_000).cast_signed())
             .unwrap_or(UtcDateTime::MAX);
@@ -43,10 +43,10 @@ impl Node {
                     &format!(". The backup had these {kind}, so repeat any later removal: {}", listed(names));
             }
         }
-        if let Some(wait) = restoration.clock_wait() {
+        if let Some(wait) = restoration.clock_wait_reason() {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), "synchronize the clock"));
         }
-        if let Some(wait) = restoration.member_wait() {
+        if let Some(wait) = restoration.member_wait_reason() {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), ADVICE));
         }
         let age = Duration::from_millis(SystemClock::default().unix().0.saturating_sub(record.restored_ms));

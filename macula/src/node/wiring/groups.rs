@@ -324,7 +324,7 @@ impl Peers for GroupPeers {
     }
 
     fn restore_wait(&self) -> Option<String> {
-        self.restoration.as_ref()?.group_wait()
+        self.restoration.as_ref()?.group_wait_reason()
     }
 
     fn round_trip(&self, id: &NodeId) -> Option<Duration> {

@@ -9,7 +9,7 @@
 //! A node of a closed mesh whose files were merely copied waits only for the first member, since groups detect copies themselves.
 //!
 //! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
-//! [`Restoration::clock_wait`] holds them back while that clock is evidently behind.
+//! [`Restoration::clock_wait_reason`] holds them back while that clock is evidently behind.
 
 pub(crate) mod record;
 
@@ -123,7 +123,7 @@ impl Restoration {
     }
 
     /// Describes the members that the node is waiting for, if it is.
-    pub(crate) fn member_wait(&self) -> Option<String> {
+    pub(crate) fn member_wait_reason(&self) -> Option<String> {
         let Progress { record, unseen, clock_lag_secs, .. } = &*self.progress.lock();
         if record.has_resumed || self.is_isolated {
             return None;
@@ -147,13 +147,13 @@ impl Restoration {
 
     /// Returns the reason why the node must not start a group on its own, with the remedy.
     #[cfg(feature = "coordination")]
-    pub(crate) fn group_wait(&self) -> Option<String> {
-        let member_wait = self.member_wait().map(|wait| format!("{wait}; {ADVICE}"));
-        member_wait.or_else(|| self.clock_wait().map(String::from))
+    pub(crate) fn group_wait_reason(&self) -> Option<String> {
+        let member_wait_reason = self.member_wait_reason().map(|wait| format!("{wait}; {ADVICE}"));
+        member_wait_reason.or_else(|| self.clock_wait_reason().map(String::from))
     }
 
     /// Returns the reason why the node must not derive epochs or versions from its clock, with the remedy.
-    pub(crate) fn clock_wait(&self) -> Option<&'static str> {
+    pub(crate) fn clock_wait_reason(&self) -> Option<&'static str> {
         let is_behind = SystemClock::default().unix().0 < self.progress.lock().record.taken_ms;
         let wait = "this node was restored from a backup, and its clock shows an earlier time than that; set the clock, or run \
                     `macula_ctl resume --trust-clock` if it is right";
@@ -186,8 +186,8 @@ impl Restoration {
                 }
                 sleep(REVIEW_INTERVAL).await;
             }
-            while self.clock_wait().is_some() {
-                // If the members confirm this clock, the one that has dated the backup was ahead.
+            while self.clock_wait_reason().is_some() {
+                // The members agree with this node's clock, so the backup's timestamp was too late.
                 if durable.clock().is_caught_up()
                     && let Err(error) = self.trust_clock().await
                 {
@@ -200,9 +200,9 @@ impl Restoration {
         stop.run_until_cancelled(wait).await;
     }
 
-    /// Ends the [wait for the clock](Self::clock_wait), and returns whether there was one.
+    /// Ends the [wait for the clock](Self::clock_wait_reason), and returns whether there was one.
     async fn trust_clock(&self) -> io::Result<bool> {
-        if self.clock_wait().is_none() {
+        if self.clock_wait_reason().is_none() {
             return Ok(false);
         }
         self.save(|record| record.taken_ms = SystemClock::default().unix().0).await.map(|()| true)
@@ -286,7 +286,7 @@ impl Operator<'_> {
             return Some(format!("another process with this node's key runs at {original}"));
         }
         let restoration = inner.restoration.as_ref().filter(|it| !it.progress.lock().record.was_admitted)?;
-        restoration.member_wait().map(|wait| format!("{wait}; {ADVICE}"))
+        restoration.member_wait_reason().map(|wait| format!("{wait}; {ADVICE}"))
     }
 }
 
@@ -339,11 +339,11 @@ mod tests {
         assert!(start().is_none() && start().is_none());
         std::fs::write(data.path().join(STAMP_FILE), "1").unwrap();
         start().unwrap().review(&[], 0).await.unwrap();
-        assert!(start().unwrap().member_wait().is_some(), "all other members may have been stopped");
+        assert!(start().unwrap().member_wait_reason().is_some(), "all other members may have been stopped");
         for is_alive in [false, true] {
             let members = [(NodeId::from_bytes([1; 32]), is_alive), (NodeId::from_bytes([2; 32]), false)];
             start().unwrap().review(&members, 0).await.unwrap();
-            assert_eq!(start().unwrap().member_wait().is_none(), is_alive);
+            assert_eq!(start().unwrap().member_wait_reason().is_none(), is_alive);
         }
     }
 
@@ -356,7 +356,7 @@ mod tests {
             std::fs::write(file, "1").unwrap();
         }
         std::fs::create_dir(data.path().join(FILE)).unwrap();
-        assert!(Restoration::at_start(&data, false).unwrap().member_wait().is_some());
+        assert!(Restoration::at_start(&data, false).unwrap().member_wait_reason().is_some());
         assert_eq!(recorded_generation(&data), Some(1), "the next start must notice the copy again");
     }
 
@@ -365,7 +365,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         assert!(Restoration::open(directory.path(), false).is_none());
         std::fs::write(directory.path().join(FILE), "{").unwrap();
-        assert!(Restoration::open(directory.path(), false).unwrap().member_wait().is_some());
+        assert!(Restoration::open(directory.path(), false).unwrap().member_wait_reason().is_some());
     }
 
     #[cfg(feature = "coordination")]
@@ -376,7 +376,7 @@ mod tests {
             RestoreRecord { taken_ms, has_resumed: true, ..RestoreRecord::default() }
                 .write(directory.path())
                 .unwrap();
-            Restoration::open(directory.path(), false).unwrap().group_wait()
+            Restoration::open(directory.path(), false).unwrap().group_wait_reason()
         };
         assert_eq!(wait(1), None);
         assert!(wait(u64::MAX).unwrap().contains("set the clock"));
@@ -389,7 +389,7 @@ mod tests {
         for was_waiting in [true, false] {
             let restoration = Restoration::open(directory.path(), false).unwrap();
             assert_eq!(restoration.trust_clock().await.unwrap(), was_waiting);
-            assert_eq!(restoration.clock_wait(), None);
+            assert_eq!(restoration.clock_wait_reason(), None);
         }
     }
 }

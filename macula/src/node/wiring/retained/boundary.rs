@@ -55,7 +55,7 @@ impl ValueBoundary {
     }
 
     /// Returns whether a value's publisher is in this scope, or was until its retirement.
-    fn is_of_scope(&self, value: &Bytes) -> bool {
+    fn was_published_in_scope(&self, value: &Bytes) -> bool {
         let Self { member, peer_view, .. } = self;
         let Some(id) = self.reader.publisher(value) else { return false };
         if member.scope.has_member(&id)
@@ -69,12 +69,12 @@ impl ValueBoundary {
             peer_view.membership.members().iter().any(claims)
                 || peer_view.membership.gone_members().iter().any(claims)
         };
-        let is_of_scope =
+        let was_published_in_scope =
             member.has_fitting_certificate(&id) == Some(true) && (member.is_certified || has_claimed());
-        if is_of_scope {
+        if was_published_in_scope {
             member.file.add_known_member(&id);
         }
-        is_of_scope
+        was_published_in_scope
     }
 }
 
@@ -102,13 +102,14 @@ impl ScopeBoundary for ValueBoundary {
     }
 
     fn may_enter(&self, topic: &Name, value: &Bytes, is_tombstone: bool) -> bool {
-        self.is_exported(topic) && (self.is_of_scope(value) || is_tombstone) || self.is_imported(topic)
+        self.is_exported(topic) && (self.was_published_in_scope(value) || is_tombstone)
+            || self.is_imported(topic)
     }
 
     fn is_orphan(&self, topic: &Name, value: &Bytes) -> bool {
         let is_retired = |node| self.peer_view.trust_store.is_retired(&node);
         self.reader.publisher(value).is_some_and(is_retired)
-            && (!self.is_imported(topic) || self.is_of_scope(value))
+            && (!self.is_imported(topic) || self.was_published_in_scope(value))
     }
 
     fn set_uncompared(&self, topic: &Name, is_uncompared: bool) {

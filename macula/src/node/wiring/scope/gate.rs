@@ -23,7 +23,7 @@ impl ScopeGate {
             obstacle = Some("it is not in this scope");
             access.realm = scope.realm();
             access.action = match access.action {
-                // The members replicate the scope's values, whoever stores those of the mesh.
+                // The scope's members replicate its values even if they are not replicas for the mesh.
                 Action::Keep => Action::Enter,
                 Action::Subscribe("#") => Action::Subscribe(scope.pattern().as_str()),
                 action => action,
