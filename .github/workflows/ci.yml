@@ -37,6 +37,14 @@ jobs:
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'plugins/Cargo.lock') }}
       - run: .ci/run
 
+  book:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+      - run: cargo +stable install --locked mdbook@0.5.2
+      - run: mdbook build docs
+
   arm64:
     runs-on: ubuntu-24.04-arm
     timeout-minutes: 120
