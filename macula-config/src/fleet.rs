@@ -75,6 +75,9 @@ struct Section {
     users: Vec<UserEntry>,
 }
 
+/// Returns the hashes of a user's passwords, given the hashes that the user has so far, or the reason why the user is invalid.
+pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<String>, String>;
+
 /// Returns whether a password is given as its hash.
 pub fn is_hash(password: &str) -> bool {
     HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
@@ -108,6 +111,38 @@ impl FleetFile {
         })?;
         let sections = parser.sections(document.get_ref());
         if parser.errors.is_empty() { Ok(Self { sections }) } else { Err(ConfigErrors(parser.errors)) }
+    }
+
+    /// Validates the `text` that is to replace this file, and returns it with a hash in the place of each password.
+    ///
+    /// # Errors
+    /// As for [`parse`](Self::parse), or if `hash` fails, or if the text has no section, since that would remove every user.
+    pub fn prepare_successor(
+        &self,
+        path: &str,
+        text: &str,
+        hash: PasswordHasher<'_>,
+    ) -> Result<String, ConfigErrors> {
+        let fault_at = |offset, fault| {
+            let origin = Origin::File { path: Arc::new(path.into()), line: line_of(text, offset) };
+            ConfigErrors(vec![ConfigError::Fleet { origin, fault }])
+        };
+        let written = Self::parse(path, text)?;
+        if written.site_names().is_empty() {
+            return Err(fault_at(
+                0,
+                "the file has no section; to remove all settings and users, write `[all]`".into(),
+            ));
+        }
+        let known = self.users();
+        let mut hashed = text.to_owned();
+        for user in written.users().into_iter().rev() {
+            let known = known.iter().find(|it| it.section == user.section && it.name == user.name);
+            let hashes = hash(user, known.map_or(&[], |it| &it.passwords))
+                .map_err(|fault| fault_at(user.span.start, fault))?;
+            hashed.replace_range(user.span.clone(), &Value::List(hashes).to_string());
+        }
+        Ok(hashed)
     }
 
     /// Returns the values of a site. For the empty name, these are the values of `[all]`.

@@ -203,6 +203,15 @@ impl GatewayHooks for GatewayControl {
         Ok(())
     }
 
+    fn hash_passwords(
+        &self,
+        name: &str,
+        passwords: &[String],
+        known: &[String],
+    ) -> Result<Vec<String>, UserError> {
+        UsersFile::hash_all(name, passwords, known).map_err(|error| UserError::Invalid(error.to_string()))
+    }
+
     fn hand_over(&self, within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {
         Box::pin(async move {
             let Some(hub) = self.hub.upgrade() else { return Vec::new() };

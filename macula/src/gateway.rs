@@ -113,6 +113,19 @@ pub trait GatewayHooks: Send + Sync + 'static {
         Err(UserError::Unavailable("this gateway accepts no password hashes".into()))
     }
 
+    /// Returns a hash for each of a user's passwords, preferring the `known` ones. Blocks for a fraction of a second.
+    ///
+    /// # Errors
+    /// [`UserError::Invalid`] if the name is invalid, or a password that is given as its hash.
+    fn hash_passwords(
+        &self,
+        _name: &str,
+        _passwords: &[String],
+        _known: &[String],
+    ) -> Result<Vec<String>, UserError> {
+        Err(UserError::Unavailable("this gateway cannot hash passwords".into()))
+    }
+
     /// Waits up to `within` until another gateway has the queued messages of each persistent session. Returns a name and
     /// the number of missing messages for each session of which that is not true.
     fn hand_over(&self, _within: Duration) -> BoxFuture<'_, Vec<(String, u64)>> {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use macula::config::decoded;
+use macula::config::fleet::is_hash;
 use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
@@ -193,6 +194,22 @@ impl UsersFile {
             .find(matches)
             .cloned()
             .unwrap_or_else(|| PasswordHash::new(password.as_bytes()).to_string())
+    }
+
+    /// Applies [`hash`](Self::hash) to each of a user's passwords that is not a hash already. An unchanged password thus keeps its
+    /// hash, and its devices stay connected.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check).
+    pub fn hash_all(name: &str, passwords: &[String], known: &[String]) -> Result<Vec<String>, UsersError> {
+        let mut hashes = passwords.to_vec();
+        for password in &mut hashes {
+            if !is_hash(password) {
+                *password = Self::hash(password, known);
+            }
+        }
+        Self::check(name, &hashes.join(" "))?;
+        Ok(hashes)
     }
 
     /// Checks one entry for [`set_hashes`](Self::set_hashes).

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
-use macula::config::fleet::{self, FleetFile, SiteValues, UserEntry, is_hash};
+use macula::config::fleet::{self, FleetFile, SiteValues, UserEntry};
 use macula_console::api::{Fleet, SettingsState, Site};
 use macula_gateway::UsersFile;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::ROUTE;
@@ -87,24 +87,15 @@ impl Update {
     /// Reads and checks a file, and hashes its passwords.
     pub(super) async fn read(client: &Client, path: &Path) -> Result<Self, CliError> {
         let name = path.display().to_string();
-        let mut text = fleet::read(path).map_err(|error| invalid(&error))?;
-        let written = parse(&name, &text)?;
-        // An emptied file would remove every user.
-        if written.site_names().is_empty() {
-            return Err(invalid(&format!(
-                "{name} has no section; to remove all settings and users, write `[all]`"
-            )));
-        }
+        let text = fleet::read(path).map_err(|error| invalid(&error))?;
+        // A mistake is reported even if the node is not a server.
+        parse(&name, &text)?;
         let mut fleet: Fleet = client.get(ROUTE).await?;
         let old = parse("the applied file", &fleet.text)?;
-        let known = old.users();
-        for user in written.users().into_iter().rev() {
-            let hashes = hashes_of(user, &known);
-            if let Err(error) = UsersFile::check(&user.name, &hashes.join(" ")) {
-                return Err(invalid(&format!("{name}:{}: {error}", text[..user.span.start].lines().count())));
-            }
-            text.replace_range(user.span.clone(), &Value::from(hashes).to_string());
-        }
+        let hash = |user: &UserEntry, known: &[String]| {
+            UsersFile::hash_all(&user.name, &user.passwords, known).map_err(|error| error.to_string())
+        };
+        let text = old.prepare_successor(&name, &text, &hash).map_err(|errors| invalid(&errors))?;
         let new = parse(&name, &text)?;
         fleet.text = text;
         fleet.version = 0;
@@ -135,16 +126,6 @@ impl Update {
         }
         changes
     }
-}
-
-/// Returns the hashes of a user's passwords. An unchanged password keeps its hash, so that its devices stay connected.
-fn hashes_of(user: &UserEntry, known: &[&UserEntry]) -> Vec<String> {
-    let known = known.iter().find(|it| it.section == user.section && it.name == user.name);
-    let hash = |password: &String| match is_hash(password) {
-        true => password.clone(),
-        false => UsersFile::hash(password, known.map_or(&[], |it| &it.passwords)),
-    };
-    user.passwords.iter().map(hash).collect()
 }
 
 fn differences(old: &SiteValues, new: &SiteValues) -> Vec<String> {
