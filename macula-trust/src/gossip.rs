@@ -21,6 +21,7 @@ mod rejection_cache;
 mod scheduler;
 mod statement;
 mod table;
+mod urgency;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -41,8 +41,8 @@ const HASHES_MAX: usize = 65_536;
 /// Timeout for one exchange.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Delay between a change to the store and saving it to disk.
-const SAVE_DELAY: Duration = Duration::from_millis(250);
+/// Number of new notices that are verified before other tasks run. Each pause wakes all subscribers of the store.
+const NOTICES_PER_TURN: u64 = 8;
 
 /// Interval at which an idle node checks whether its own certificate has changed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
@@ -175,20 +175,22 @@ impl<T: Transport> CertificateGossip<T> {
         shared.scheduler.lock().reschedule_all(shared.clock.now());
         loop {
             self.announce_own_chain();
-            let current = *changes.borrow_and_update();
+            changes.mark_unchanged();
+            let save_delay = self.take_save_delay();
+            let current = shared.table.read().changes();
             if enforced.replace(current.rules) != Some(current.rules) {
                 self.enforce();
             }
             let now = shared.clock.now();
-            if current.notices != saved.notices && save_at.is_none() {
-                save_at = Some(now + SAVE_DELAY);
+            if let Some(delay) = save_delay.filter(|_| current.notices != saved.notices) {
+                save_at = save_at.into_iter().chain([now + delay]).min();
             }
             if save_at.is_some_and(|at| at <= now) {
                 (saved, save_at) = (current, None);
                 self.save().await;
             }
-            if shared.last_save.has_failed() && save_at.is_none() {
-                save_at = Some(shared.clock.now() + SAVE_RETRY_INTERVAL);
+            if shared.last_save.has_failed() {
+                save_at = save_at.into_iter().chain([shared.clock.now() + SAVE_RETRY_INTERVAL]).min();
             }
             let deadline = self.start_exchanges(now, &mut tasks).into_iter().chain(save_at).min();
             let pause = deadline.map_or(IDLE_INTERVAL, |at| at.since(now).min(IDLE_INTERVAL));
@@ -204,6 +206,13 @@ impl<T: Transport> CertificateGossip<T> {
         if shared.last_save.has_failed() || shared.table.read().changes().notices != saved.notices {
             self.save().await;
         }
+    }
+
+    /// Returns how long the changes since the last call may stay unsaved, or `None` if there are none.
+    fn take_save_delay(&self) -> Option<Duration> {
+        let own = self.transport.local().id;
+        let mut table = self.store.shared.table.write();
+        Some(table.take_urgency()?.save_delay(table.is_site(&own), table.len()))
     }
 
     fn enforce(&self) {
@@ -388,7 +397,9 @@ impl<T: Transport> CertificateGossip<T> {
                 return Err(Failure::Protocol);
             }
         }
-        if !matches!(taken, Ok(false)) {
+        if taken.is_err()
+            || matches!(taken, Ok(true)) && shared.metrics.taken.get().is_multiple_of(NOTICES_PER_TURN)
+        {
             // Yield, because verification is slow and this thread also handles the node's traffic.
             tokio::task::yield_now().await;
         }

@@ -17,9 +17,11 @@ use super::authorities::Authorities;
 use super::notice::{Content, Notice, NoticeHash};
 use super::rejection_cache::RejectionCache;
 use super::statement::{Fingerprint, SignedStatement, Statement, Subject};
+use super::urgency::Urgency;
 use crate::NodeStatus;
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
+use crate::policy::certified_scope;
 
 /// Number of changes that a returning peer can have missed without having to compare all hashes.
 const HISTORY_MAX: usize = 1_024;
@@ -87,6 +89,8 @@ pub(crate) struct Table {
     listed: BTreeSet<NodeId>,
     rejected: RejectionCache,
     changes: Changes,
+    /// The most urgent change since the last call of `take_urgency`.
+    urgency: Option<Urgency>,
 }
 
 /// Change counters of a [`TrustStore`](super::TrustStore).
@@ -141,6 +145,7 @@ impl Table {
             listed: BTreeSet::new(),
             rejected: RejectionCache::default(),
             changes: Changes::default(),
+            urgency: None,
         };
         table.authorities = Authorities::new(table.roots(), []);
         table.checker = table.new_checker(table.authorities.trusted())?;
@@ -158,6 +163,7 @@ impl Table {
             rules: rules + 1,
             authorities: authorities + 1,
         };
+        self.urgency = Some(Urgency::Urgent);
         for notice in old.in_order() {
             // Notices that are no longer trusted are dropped.
             let _ = self.accept(now, notice);
@@ -329,6 +335,16 @@ impl Table {
         self.changes
     }
 
+    pub(crate) const fn take_urgency(&mut self) -> Option<Urgency> {
+        self.urgency.take()
+    }
+
+    /// Returns whether a node's certificate has a scope, and not the authority's role.
+    pub(crate) fn is_site(&self, id: &NodeId) -> bool {
+        let NodeStatus::Member(claims) = self.status(id) else { return false };
+        certified_scope(&claims.roles).is_some() && !claims.roles.iter().any(|role| role == AUTHORITY_ROLE)
+    }
+
     /// Returns the XOR of all notice hashes, which is the same for equal tables.
     pub(crate) const fn sum(&self) -> u64 {
         self.sum
@@ -421,7 +437,12 @@ impl Table {
         if let Some(old) = self.certificates.insert(id, new) {
             self.drop_notice(old.hash);
         }
-        self.store_notice(notice);
+        let urgency = match before {
+            NodeStatus::Unknown if self.is_site(&id) => Urgency::NewSite,
+            _ if self.is_site(&id) && before == self.status(&id) => Urgency::Renewal,
+            _ => Urgency::Urgent,
+        };
+        self.store_notice(notice, urgency);
         self.note_status(&id, &before);
         Ok(true)
     }
@@ -462,7 +483,7 @@ impl Table {
         if let Some(old) = self.statements.insert(place, StoredStatement { hash, signed }) {
             self.drop_notice(old.hash);
         }
-        self.store_notice(notice);
+        self.store_notice(notice, Urgency::Urgent);
         match place.0 {
             Subject::Node(id) => self.update_revocation(&id),
             Subject::Mesh => self.update_closed(),
@@ -580,7 +601,8 @@ impl Table {
         true
     }
 
-    fn store_notice(&mut self, notice: &Notice) {
+    fn store_notice(&mut self, notice: &Notice, urgency: Urgency) {
+        self.urgency = self.urgency.max(Some(urgency));
         self.update_sum(notice.hash());
         self.notices.insert(notice.hash(), notice.clone());
         self.changes.notices += 1;

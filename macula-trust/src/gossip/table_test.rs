@@ -73,6 +73,26 @@ fn revocation_lasts_until_lifted_or_superseded() {
 }
 
 #[test]
+fn only_a_change_that_takes_no_right_away_is_saved_late() {
+    let authority = Authority::generate("home");
+    let mut table = table(&authority);
+    let with_role = |node, issued, role: &str| {
+        certificate(&authority, node, issued, &Claims { roles: vec![role.into()], ..Claims::default() })
+    };
+    for (notices, urgency) in [
+        (vec![signed(&authority, 1, Statement::Closed { is_lifted: false })], Urgency::Urgent),
+        (vec![with_role(1, 0, "scope.van")], Urgency::NewSite),
+        (vec![with_role(1, 1, "scope.van")], Urgency::Renewal),
+        (vec![with_role(1, 2, "scope.shop")], Urgency::Urgent),
+        (vec![with_role(2, 0, AUTHORITY_ROLE)], Urgency::Urgent),
+        (vec![revoked(&authority, 5, 2), with_role(1, 3, "scope.shop")], Urgency::Urgent),
+    ] {
+        notices.iter().for_each(|notice| assert_eq!(table.accept(NOW, notice), Ok(true)));
+        assert_eq!([table.take_urgency(), table.take_urgency()], [Some(urgency), None]);
+    }
+}
+
+#[test]
 fn foreign_notices_are_rejected() {
     let authority = Authority::generate("home");
     let foreign = Authority::generate("home");
