@@ -44,6 +44,8 @@ mod misspelling;
 mod name;
 mod network;
 #[doc(hidden)]
+pub mod pacing;
+#[doc(hidden)]
 pub mod patterns;
 mod rate_limit;
 mod realm;

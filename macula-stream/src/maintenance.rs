@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use macula_proto::pacing::pause_after_scan;
 use macula_proto::report;
 use macula_transport::Transport;
 use tokio::time::sleep;
@@ -38,6 +39,7 @@ impl Shared {
         warned.extend(self.store.ledger().readers().map(initial));
         let mut generation = None;
         let mut namesakes = Namesakes::at_start(self);
+        let mut next_metrics_tick = 0;
         for tick in 1_u64.. {
             // A node without peers cannot distinguish their absence from its own loss of connectivity.
             let has_peers = gossip.has_peers();
@@ -66,8 +68,12 @@ impl Shared {
             with_gaps.into_iter().for_each(|reader| self.wake_forwarder(reader));
             self.store.tick(now, tick.is_multiple_of(SYNC_TICKS));
             self.warn_of_drops(&mut warned, tick);
-            let log_bytes = self.store.ledger().disk_bytes();
-            self.metrics.observe(&self.backlogs(), log_bytes);
+            if tick >= next_metrics_tick {
+                let log_bytes = self.store.ledger().disk_bytes();
+                let backlogs = self.backlogs();
+                self.metrics.observe(&backlogs, log_bytes);
+                next_metrics_tick = tick + pause_after_scan(backlogs.len()).as_secs() / TICK.as_secs();
+            }
             sleep(TICK).await;
         }
     }

@@ -74,9 +74,11 @@ impl Host {
         let mut will_check = None;
         loop {
             let previous = std::mem::replace(&mut members, self.node().members());
-            let previous: BTreeMap<NodeId, &Member> = previous.iter().map(|it| (it.id(), it)).collect_tree();
+            let has_changed = !Arc::ptr_eq(&previous, &members);
+            let previous: BTreeMap<NodeId, &Member> =
+                previous.iter().filter(|_| has_changed).map(|it| (it.id(), it)).collect_tree();
             let mut has_returned = false;
-            for member in members.iter().filter(|_| members.len() > 1) {
+            for member in members.iter().filter(|_| has_changed && members.len() > 1) {
                 let before =
                     previous.get(&member.id()).copied().filter(|before| before.instance == member.instance);
                 if before.is_some_and(|before| before.incarnation == member.incarnation) {

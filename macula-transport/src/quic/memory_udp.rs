@@ -37,6 +37,8 @@ struct Network {
     sockets: Mutex<BTreeMap<SocketAddr, Arc<Inbox>>>,
     /// The sites whose routers are attached to this network.
     sites: Mutex<Vec<Weak<Self>>>,
+    /// The site that last had each external address, which saves searching them all for each packet.
+    routes: Mutex<BTreeMap<IpAddr, Weak<Self>>>,
     /// The outer network and the router that leads to it, if this network is a site.
     uplink: Option<(MemoryUdp, Mutex<RouterState>)>,
 }
@@ -121,13 +123,10 @@ impl MemoryUdp {
         if let Some(inbox) = inbox {
             return inbox.push(packet);
         }
-        let sites: Vec<_> = self.0.sites.lock().iter().filter_map(Weak::upgrade).collect();
         let transit = u32::from(self.0.uplink.is_none());
-        for site in sites {
-            let Some((_, router)) = site.uplink.as_ref().filter(|(_, router)| router.lock().owns(to.ip()))
-            else {
-                continue;
-            };
+        if let Some(site) = self.site_at(to.ip())
+            && let Some((_, router)) = &site.uplink
+        {
             let Some(left) = hop_limit.checked_sub(transit).filter(|left| *left > 0) else { return };
             let inside = router.lock().inbound(packet.from, to, packet.contents.len());
             if let Some(to) = inside.filter(|_| left > 1) {
@@ -139,6 +138,19 @@ impl MemoryUdp {
         let Some(from) = router.lock().outbound(packet.from, to, packet.contents.len()) else { return };
         packet.from = from;
         outer.route(packet, to, hop_limit - 1);
+    }
+
+    fn site_at(&self, ip: IpAddr) -> Option<Arc<Network>> {
+        let owner = |site: &Weak<Network>| {
+            site.upgrade()
+                .filter(|site| site.uplink.as_ref().is_some_and(|(_, router)| router.lock().owns(ip)))
+        };
+        let mut routes = self.0.routes.lock();
+        routes.get(&ip).and_then(owner).or_else(|| {
+            let site = self.0.sites.lock().iter().find_map(owner)?;
+            routes.insert(ip, Arc::downgrade(&site));
+            Some(site)
+        })
     }
 
     /// Binds a socket. Port 0 selects a free port.

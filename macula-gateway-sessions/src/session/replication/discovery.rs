@@ -7,11 +7,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::gateway::SESSIONS_PROCEDURE;
-use macula::membership::MemberState;
+use macula::membership::{EventError, EventReceiver, MemberState};
 use macula::network::{MemberNetwork, Reachability};
 use macula::rpc::RegisterOptions;
 use macula::{Call, NodeId};
 use macula_proto::erase::boxed;
+use macula_proto::pacing::pause_after_scan;
 use macula_proto::sort::CollectTree as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -77,6 +78,8 @@ impl Replication {
         let begun = Instant::now();
         let mut roster = Roster::default();
         while !closed.is_cancelled() {
+            // One review covers all the events so far.
+            while let Ok(Some(_)) | Err(EventError::Lagged(_)) = events.try_recv() {}
             let has_found = self.discover(&sessions, &mut roster).await;
             let may_begin = has_found || begun.elapsed() > ARRIVAL_TIMEOUT;
             if may_begin && !self.0.has_discovered.send_replace(true) {
@@ -87,12 +90,32 @@ impl Replication {
                 self.announce_self();
             }
             self.reconcile(&sessions);
+            // The only gateway of a scope has no sessions to share, so the other sites rarely concern it.
+            let is_alone = node.operator().scope().is_some_and(|scope| scope.members().len() <= 1);
+            let pause = if is_alone { pause_after_scan(node.members().len()) } else { Duration::ZERO };
             tokio::select! {
                 () = closed.cancelled() => {}
-                () = sleep(if has_found { DISCOVERY_INTERVAL } else { DISCOVERY_RETRY_INTERVAL }) => {}
-                _ = events.recv() => {}
+                () = sleep(if has_found { DISCOVERY_INTERVAL.max(pause) } else { DISCOVERY_RETRY_INTERVAL }) => {}
+                () = self.membership_change(&mut events, pause) => {}
                 Some(()) = async { met.as_mut()?.changed().await.ok() } => {}
                 () = self.0.has_newcomer.notified() => sleep(DISCOVERY_DELAY).await,
+            }
+        }
+    }
+
+    /// Waits for a membership event. During `pause`, only those about this node and the members that it talks to count.
+    async fn membership_change(&self, events: &mut EventReceiver, pause: Duration) {
+        let node = &self.0.node;
+        let resume_at = Instant::now() + pause;
+        let earlier_peers = if pause.is_zero() { Vec::new() } else { node.operator().peers() };
+        while let Ok(event) = events.recv().await {
+            let id = event.member().id();
+            if Instant::now() >= resume_at
+                || id == node.node_id()
+                || earlier_peers.iter().any(|peer| peer.id == id)
+                || node.operator().path_to(&id).is_some()
+            {
+                return;
             }
         }
     }

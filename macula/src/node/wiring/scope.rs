@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use macula_config::check;
 use macula_dht::MirroredDirectory;
-use macula_membership::{Member, Membership as _};
+use macula_membership::{EventError, Member, Membership as _};
 use macula_proto::erase::boxed;
+use macula_proto::pacing::pause_after_scan;
 use macula_proto::{Contact, Frame, Gate, Liveness as _, NodeId};
 use macula_pubsub::Scope;
 use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::certified_scope;
 use macula_trust::{NodeStatus, StatusSource};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -189,18 +190,32 @@ impl ScopeMember {
         let mut met = self.scope.watch_met();
         let mut followed = BTreeMap::new();
         loop {
+            while let Ok(Some(_)) | Err(EventError::Lagged(_)) = events.try_recv() {}
             let live = self.review(core);
+            let claimants = self.claimants(&core.membership.members()).count();
+            // A node that shares its scope must follow each change of the others' certificates.
+            let is_alone = claimants <= 1 && self.scope.members().len() <= 1;
+            let pause =
+                if is_alone { pause_after_scan(core.membership.members_len()) } else { Duration::ZERO };
+            let resume_at = Instant::now() + pause;
             followed.retain(|id, _| live.contains_key(id));
             for (id, contact) in live {
                 followed.entry(id).or_insert_with(|| self.follow(core, contact));
             }
             self.file.save().await;
-            tokio::select! {
-                event = events.recv() => if matches!(event, Err(macula_membership::EventError::Closed)) {
-                    return std::future::pending().await;
-                },
-                _ = certificates.changed() => {}
-                _ = met.changed() => {}
+            let mut is_stale = false;
+            while !is_stale || Instant::now() < resume_at {
+                tokio::select! {
+                    event = events.recv() => match event {
+                        Err(EventError::Closed) => return std::future::pending().await,
+                        Ok(event) if !self.is_claimed_by(event.member()) => {}
+                        _ => break,
+                    },
+                    _ = certificates.changed() => {}
+                    _ = met.changed() => break,
+                    () = sleep_until(resume_at), if is_stale => {}
+                }
+                is_stale = true;
             }
         }
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
+use macula_proto::pacing::pause_after_scan;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Gate, NetworkInfo, NodeId, Reachability, Realm};
 use macula_transport::{PathKind, Transport as _, is_global};
@@ -142,10 +143,13 @@ impl ReplicaRole {
         }
         let started = Instant::now();
         let mut saved = self.role.lock().standby.clone();
+        let mut resume_at = started;
         loop {
             let is_joining = !discovery.has_arrived() || discovery.is_alone();
-            if !is_joining || started.elapsed() >= JOIN_GRACE {
+            let is_paused = Instant::now() < resume_at && self.is_settled();
+            if !is_paused && (!is_joining || started.elapsed() >= JOIN_GRACE) {
                 self.review(Instant::now());
+                resume_at = Instant::now() + pause_after_scan(core.membership.members_len());
             }
             let standby = self.role.lock().standby.clone();
             if standby.is_some() || core.membership.local().tags.contains_key(STANDBY_TAG) {
@@ -158,6 +162,14 @@ impl ReplicaRole {
             }
             sleep(REVIEW_INTERVAL).await;
         }
+    }
+
+    /// Returns whether this node is private and leaves all its realms to a server, so that other sites cannot change its role.
+    fn is_settled(&self) -> bool {
+        let has_server = |realm: &Realm| self.view(realm).is_some_and(|view| view.has_server());
+        !self.is_requested
+            && self.own_network().is_private()
+            && self.realms.iter().all(|realm| self.is_standby(realm) && has_server(realm))
     }
 
     fn review(&self, now: Instant) {
