@@ -60,7 +60,7 @@ pub use durable::{
     DurablePull, Loss, Outbox, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
-pub(crate) use fleet::{Assignment, AssignmentStatus};
+pub(crate) use fleet::{Assignment, AssignmentStatus, SiteSettings};
 pub use fleet::{Fleet, FleetInvite, SettingsState, WaitingBoard};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
@@ -81,6 +81,7 @@ pub use queues::{
     Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, JobReceipt, OpenConsumer, StartCapture,
     StopCapture,
 };
+pub(crate) use sites::Device;
 pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula::NodeId;
+use macula::config::fleet::FleetFile;
 use macula::mesh::{BoardDecision, FleetTerms, Invite};
 use macula_proto::report;
 
@@ -18,6 +19,16 @@ const ID_CHARS_MIN: usize = 8;
 pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
     check_server(&request)?;
     json(request.shared.rollout.fleet())
+}
+
+pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document<api::SiteSettings> {
+    let api::Fleet { text, version, .. } = request.shared.rollout.fleet();
+    let values = FleetFile::parse("the applied file", &text).map_err(Failure::invalid)?.values_for(&name);
+    json(api::SiteSettings {
+        version,
+        settings: values.settings,
+        users: values.users.keys().cloned().collect(),
+    })
 }
 
 pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {

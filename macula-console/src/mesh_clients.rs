@@ -10,8 +10,11 @@ use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
 use crate::clients::gateway;
 use crate::failure::Failure;
+use crate::fields::now_ms;
 use crate::input::{Body, Query};
 use crate::request::Request;
+
+const CANNOT_QUERY: &str = "this node's gateway cannot query others";
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Selection {
@@ -68,7 +71,7 @@ pub(crate) async fn send(
 ) -> Result<api::MeshClients, Failure> {
     let hooks = gateway(node)?.clone();
     let report = hooks.request_clients(target, request).await;
-    let report = report.ok_or_else(|| Failure::not_found("this node's gateway cannot query others"))?;
+    let report = report.ok_or_else(|| Failure::not_found(CANNOT_QUERY))?;
     let lookup_error = report.lookup_error.map(|cause| {
         let why = format!("gateways may be missing, because they could not be looked up: {cause}");
         Failure::new(ErrorCode::Unreachable, why).with_names(node).into_info()
@@ -83,6 +86,25 @@ pub(crate) async fn send(
             .extend(response.into_iter().flatten().map(|client| client_to_api(id, client, spelling)));
     }
     Ok(merged)
+}
+
+/// Asks one node for its clients. A node without a listener has none.
+pub(crate) async fn devices(node: &Node, site: NodeId) -> Result<Vec<api::Device>, Failure> {
+    let request = ClientRequest::new(ClientAction::List { subscriptions_max: 0 });
+    let report = gateway(node)?.request_clients(Some(site), request).await;
+    let clients = match report.ok_or_else(|| Failure::not_found(CANNOT_QUERY))?.gateways.pop() {
+        Some((_, Ok(clients))) => clients,
+        Some((_, Err(ClientRequestError::NoGateway))) | None => Vec::new(),
+        Some((_, Err(error))) => return Err(failure(site, &error)),
+    };
+    let mut devices = Vec::new();
+    for client in clients {
+        let last_message_ms =
+            client.quiet_secs.map(|secs| now_ms().saturating_sub(secs.saturating_mul(1_000)));
+        let client = client_to_api(site, client, node.operator().spelling());
+        devices.push(api::Device { client, last_message_ms });
+    }
+    Ok(devices)
 }
 
 fn failure(id: NodeId, error: &ClientRequestError) -> Failure {

@@ -48,7 +48,8 @@ impl Shared {
     pub(crate) fn new(node: &Node, control: Control) -> Arc<Self> {
         let servers = IdTable::new();
         let calls = IdTable::new();
-        let sources = Sources::default();
+        let rollout = Rollout::open(node);
+        let sources = Sources::new(rollout.clone());
         Arc::new(Self {
             node: node.downgrade(),
             request_bytes_max: REQUEST_SIZE_FACTOR * node.operator().config().pubsub.payload_bytes_max,
@@ -58,7 +59,7 @@ impl Shared {
             calls,
             sources,
             http_server: HttpServer::new(node),
-            rollout: Rollout::open(node),
+            rollout,
             assigning: Default::default(),
         })
     }
@@ -148,6 +149,7 @@ fn members_routes() -> Vec<Route> {
             services::connect,
             "Connects to a site's TCP service. Only available on the Unix socket.",
         ),
+        get("/v1/sites/{site}/devices", VIEWER, sites::devices, "Asks a site for its clients' activity."),
         post("/v1/sites/{site}/retire", OPERATOR, sites::retire, "Retires a site, given by name or id."),
         get("/v1/names", VIEWER, members::names, "Returns the members' names by id."),
         get("/v1/tags", VIEWER, members::tags, "Returns the node's tags."),
@@ -171,6 +173,7 @@ fn fleet_routes() -> Vec<Route> {
             fleet::invite,
             "Creates a ticket that gives each board its own scope.",
         ),
+        get("/v1/fleet/sites/{name}", LOCAL, fleet::site, "Returns a site's part of the fleet file."),
         get("/v1/fleet/boards", VIEWER, fleet::waiting, "Lists the boards that wait for a decision."),
         put("/v1/fleet/approvals/{name}", OPERATOR, fleet::approve, "Approves a board, given by name or id."),
         put("/v1/fleet/replacements/{name}", OPERATOR, fleet::replace, "Lets a new board replace a site's."),

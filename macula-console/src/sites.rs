@@ -12,7 +12,9 @@ use crate::answer::{Document, json};
 use crate::api;
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
+use crate::mesh_clients;
 use crate::request::Request;
+use crate::rollout::Rollout;
 use crate::selection::{Candidate, Candidates, SelectionError, select};
 
 #[derive(Deserialize, JsonSchema)]
@@ -28,18 +30,11 @@ pub(crate) async fn list(
 ) -> Document<Vec<api::Site>> {
     let operator = request.node.operator();
     let sites = if cached { operator.known_sites() } else { operator.sites().await? };
-    let convert = |site: Site| {
-        let (settings, problem) = request.shared.rollout.state_of(&request.node, site.id).unzip();
-        let last_message_ms =
-            site.report.as_ref().and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?));
-        api::Site {
-            last_message_ms,
-            settings,
-            settings_problem: problem.flatten(),
-            ..to_api(&request.node, site)
-        }
-    };
-    json(sites.into_iter().map(convert).collect())
+    json(with_fleet_state(&request.node, &request.shared.rollout, sites))
+}
+
+pub(crate) async fn devices(request: Request, Path(site): Path<String>) -> Document<Vec<api::Device>> {
+    json(mesh_clients::devices(&request.node, resolve(&request.node, &site)?).await?)
 }
 
 /// Lists absent sites too, so that Prometheus reports them as down.
@@ -63,12 +58,24 @@ pub(crate) async fn targets(request: Request) -> Document<Vec<api::ScrapeTarget>
 }
 
 /// Returns the sites without asking them, and without the times that would change with each poll.
-pub(crate) fn for_live_view(node: &Node) -> Vec<api::Site> {
-    let convert = |mut site: Site| {
-        site.last_seen.take_if(|_| site.state == SiteState::Alive);
-        to_api(node, site)
+pub(crate) fn for_live_view(node: &Node, rollout: &Rollout) -> Vec<api::Site> {
+    let mut sites = with_fleet_state(node, rollout, node.operator().known_sites());
+    for site in &mut sites {
+        site.last_seen_ms.take_if(|_| site.state == "alive");
+        site.last_message_ms.take_if(|_| site.is_self);
+    }
+    sites
+}
+
+/// Converts sites, and adds the progress of their settings and replacements.
+fn with_fleet_state(node: &Node, rollout: &Rollout, sites: Vec<Site>) -> Vec<api::Site> {
+    let replaced = node.operator().mesh().replaced_boards();
+    let convert = |site: Site| {
+        let (settings, problem) = rollout.state_of(node, site.id).unzip();
+        let is_being_replaced = replaced.iter().any(|(id, _)| *id == site.id);
+        api::Site { settings, settings_problem: problem.flatten(), is_being_replaced, ..to_api(node, site) }
     };
-    node.operator().known_sites().into_iter().map(convert).collect()
+    sites.into_iter().map(convert).collect()
 }
 
 pub(crate) async fn retire(
@@ -157,9 +164,10 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
         scope: node.operator().mesh().scope_of(&site.id),
-        last_message_ms: None,
+        last_message_ms: report.and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?)),
         settings: None,
         settings_problem: None,
+        is_being_replaced: false,
         error: site.query_error.map(|error| error.to_string()),
     }
 }

@@ -14,6 +14,7 @@ use macula::pubsub::Pattern;
 use macula_proto::UnixMillis;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::throttle::{Rate, Requesters};
@@ -70,6 +71,8 @@ pub struct Client {
     rights: Arc<Rights>,
     since: UnixMillis,
     received: AtomicU64,
+    /// The registry's `uptime_secs` when the client last published.
+    published_at_secs: AtomicU64,
     sent: AtomicU64,
     refused: AtomicU64,
     paused_ms: AtomicU64,
@@ -131,6 +134,7 @@ impl Client {
 
     /// Counts a message published by the client.
     pub fn count_in(&self, bytes: usize) {
+        self.published_at_secs.store(self.all.uptime_secs.load(Relaxed), Relaxed);
         self.received.fetch_add(1, Relaxed);
         self.traffic.received.inc();
         self.traffic.received_bytes.inc_by(bytes as u64);
@@ -193,6 +197,10 @@ impl Client {
         details.connection = Some(self.number);
         details.version = self.version.get().map(|version| (*version).to_owned());
         details.keep_alive_secs = self.keep_alive_secs.get().copied();
+        if details.received > 0 {
+            let published_at_secs = self.published_at_secs.load(Relaxed);
+            details.quiet_secs = Some(self.all.uptime_secs.load(Relaxed).saturating_sub(published_at_secs));
+        }
         if let Some(id) = self.session_id.get() {
             details.client = id.to_string();
         }
@@ -218,6 +226,9 @@ impl Drop for Client {
 pub struct Clients {
     connected: Mutex<BTreeMap<u64, Weak<Client>>>,
     count: AtomicU64,
+    started: Instant,
+    /// The time since `started` at the last [`tick`](Self::tick), so that messages need not read the clock.
+    uptime_secs: AtomicU64,
     /// Notified when the last client disconnects.
     emptied: Notify,
     rate: RwLock<Rate>,
@@ -243,10 +254,17 @@ impl Clients {
         Arc::new(Self {
             connected: Mutex::default(),
             count: AtomicU64::new(0),
+            started: Instant::now(),
+            uptime_secs: AtomicU64::new(0),
             emptied: Notify::new(),
             rate: rate.into(),
             requesters: Requesters::default(),
         })
+    }
+
+    /// Advances the coarse clock that dates each client's last message.
+    pub fn tick(&self) {
+        self.uptime_secs.store(self.started.elapsed().as_secs(), Relaxed);
     }
 
     /// Sets the rate limit for current and future clients.
@@ -275,6 +293,7 @@ impl Clients {
             rights,
             since,
             received: AtomicU64::new(0),
+            published_at_secs: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             refused: AtomicU64::new(0),
             paused_ms: AtomicU64::new(0),

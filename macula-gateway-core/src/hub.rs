@@ -301,6 +301,7 @@ impl Hub {
     /// and [`resume`](Self::resume).
     pub fn refresh_unless_deferred(&self) {
         self.quiet_for();
+        self.clients.tick();
         let mut enforced = self.enforced.lock();
         if enforced.deferrals > 0 {
             self.users.refresh();

@@ -37,6 +37,17 @@ pub(crate) struct Assignment {
     pub(crate) users: BTreeMap<String, String>,
 }
 
+/// A site's part of the fleet file, without passwords. Response to `GET /v1/fleet/sites/{name}`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct SiteSettings {
+    /// The file's version, or 0 if this node has none.
+    pub(crate) version: u64,
+    /// The value of each configuration key, as TOML.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// The names of the MQTT users.
+    pub(crate) users: Vec<String>,
+}
+
 /// Response to `GET /v1/assignment` and `PUT /v1/assignment`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AssignmentStatus {

@@ -54,14 +54,28 @@ pub struct Site {
     pub reported_ms: Option<u64>,
     /// The reason why a live site has not answered this request.
     pub error: Option<String>,
-    /// Time of the last message of the site's MQTT clients in Unix milliseconds, as of its last answer. Absent in the live view.
+    /// Time of the last message of the site's MQTT clients in Unix milliseconds, as of its last answer. The live view
+    /// omits it for this node.
     pub last_message_ms: Option<u64>,
     /// The scope in the site's certificate.
     pub scope: Option<String>,
-    /// Whether the site's part of the fleet file is in force. Absent unless this node has one, and in the live view.
+    /// Whether the site's part of the fleet file is in force. Absent unless this node has one.
     pub settings: Option<super::SettingsState>,
     /// The reason why the site has refused or rolled back its part.
     pub settings_problem: Option<String>,
+    /// Whether an operator has allowed a new board to take this one's place.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_replaced: bool,
+}
+
+/// A client of a site's gateway. An element of `GET /v1/sites/{site}/devices`.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Device {
+    /// The client, without the list of its subscriptions.
+    pub(crate) client: super::MeshClient,
+    /// Time of its last message in Unix milliseconds, by this node's clock. Absent if its connection has published
+    /// nothing, or if the site's release does not report it.
+    pub(crate) last_message_ms: Option<u64>,
 }
 
 /// The total size of several backlogs. A message counts once for each subscription that waits for it.

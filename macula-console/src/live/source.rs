@@ -19,6 +19,7 @@ use super::history::History;
 use super::views::{self, View};
 use crate::api::{ErrorCode, ErrorInfo, LiveEvent};
 use crate::failure::Failure;
+use crate::rollout::Rollout;
 
 /// Rows as JSON, by key.
 pub(crate) type Rows = BTreeMap<String, Box<RawValue>>;
@@ -34,12 +35,13 @@ const ROWS_MAX: usize = 500;
 const SOURCES_MAX: usize = 64;
 
 /// The registry of running view sources.
-#[derive(Default)]
 pub(crate) struct Sources {
     /// Metric history, which is recorded even while no tab is open.
     pub(crate) history: Arc<History>,
     /// Number of requests that have cleared retained values. Views of topics look them up again when it changes.
     pub(crate) retained_clears: Arc<AtomicU64>,
+    /// The progress of the fleet file, for the view of sites.
+    pub(super) rollout: Arc<Rollout>,
     /// Running sources by view name.
     used: Mutex<HashMap<String, Weak<Source>>>,
 }
@@ -51,6 +53,10 @@ struct Source {
 }
 
 impl Sources {
+    pub(crate) fn new(rollout: Arc<Rollout>) -> Self {
+        Self { history: Arc::default(), retained_clears: Arc::default(), rollout, used: Mutex::default() }
+    }
+
     /// Subscribes to a view. If the view is unavailable, the subscription reports the error instead of rows,
     /// so that other views still work.
     pub(super) fn watch(&self, name: String, node: &WeakNode) -> Watched {

@@ -79,6 +79,7 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
     let (name, arguments) = spec.split_once(' ').unwrap_or((spec, ""));
     let times = WallClock::default();
     let history = sources.history.clone();
+    let rollout = sources.rollout.clone();
     let view = match name {
         "node" => view(move |node| {
             let start_ms = times.start_ms(&node);
@@ -95,8 +96,9 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
             let start_ms = times.start_ms(&node);
             async move { members(&node, start_ms) }
         }),
-        "sites" => view(|node| async move {
-            rows(sites::for_live_view(&node).into_iter().map(|site| (site.id.clone(), site)))
+        "sites" => view(move |node| {
+            let sites = sites::for_live_view(&node, &rollout);
+            async move { rows(sites.into_iter().map(|site| (site.id.clone(), site))) }
         }),
         "certificates" => view(|node| async move { certificates(&node) }),
         "clients" => view(|node| async move {

@@ -137,6 +137,9 @@ pub struct ClientDetails {
     pub session_expiry_secs: Option<u64>,
     /// The will, until it is published or discarded.
     pub will: Option<ClientWill>,
+    /// Seconds since the client last published, accurate to a few seconds. `None` if this connection has not, or if
+    /// the gateway's release does not report it.
+    pub quiet_secs: Option<u64>,
 }
 
 impl From<ClientInfo> for ClientDetails {
