@@ -15,14 +15,13 @@ use crate::caller::Caller;
 use crate::listener::SocketListener;
 use crate::shared::Shared;
 use crate::sys::{Listener, SocketFile, listen};
-use crate::{AdminError, Control, remote, routes, socket_links};
+use crate::{AdminError, Control, FleetRollout, remote, routes, socket_links};
 
 /// The admin API of one node, served on its admin socket and on the address in `admin.http`.
 ///
 /// The socket file is removed when this value is dropped or the node closes.
 pub struct Admin {
-    listener: Listener,
-    file: SocketFileGuard,
+    socket: Option<(Listener, SocketFileGuard)>,
     shared: Arc<Shared>,
     closed: CancellationToken,
     /// Keeps the node running.
@@ -42,6 +41,16 @@ impl Admin {
         Ok(Self { node_guard: Some(node), ..admin })
     }
 
+    /// Like [`Self::bind`], for a node that is managed only by its program, through `admin.http` or from other nodes.
+    ///
+    /// # Errors
+    /// [`AdminError::Http`] or [`AdminError::Https`] if `admin.http` cannot be served.
+    pub fn without_socket(node: Node, control: Control) -> Result<Self, AdminError> {
+        let shared = Shared::new(&node, control);
+        shared.http_server.start(&shared, &node)?;
+        Ok(Self { socket: None, shared, closed: node.closed(), node_guard: Some(node) })
+    }
+
     /// Like [`Self::bind`], but does not keep the node running.
     pub(crate) fn open(path: &Path, node: &Node, control: Control) -> Result<Self, AdminError> {
         let listener = listen(path)?;
@@ -56,34 +65,43 @@ impl Admin {
                 shared.http_server.close();
             }
         });
-        Ok(Self { listener, file, shared, closed: node.closed(), node_guard: None })
+        Ok(Self { socket: Some((listener, file)), shared, closed: node.closed(), node_guard: None })
     }
 
-    /// Returns the socket's path.
+    /// Returns the socket's path, which is empty [without one](Self::without_socket).
     pub fn path(&self) -> &Path {
-        &self.file.0.path
+        self.socket.as_ref().map_or(Path::new(""), |(_, file)| &file.0.path)
+    }
+
+    /// Returns the handle for applying a fleet file and following its rollout.
+    pub fn rollout(&self) -> FleetRollout {
+        FleetRollout { node: self.shared.node.clone(), rollout: self.shared.rollout.clone() }
     }
 
     /// Serves until the node closes, then gives clients one second to read pending responses.
     pub async fn serve(self) {
-        let Self { listener, file, shared, closed, node_guard: _node_guard } = self;
-        let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
+        let Self { socket, shared, closed, node_guard: _node_guard } = self;
         let following = shared.clone();
         let followed = closed.clone();
         tokio::spawn(boxed(async move { following.http_server.watch_config(&following, followed).await }));
         tokio::spawn(boxed(closed.clone().run_until_cancelled_owned(shared.rollout.clone().run())));
-        let mut listening = SocketListener::new(listener, file.0.clone());
         let connections = TaskTracker::new();
         remote::serve(&shared, &connections);
-        while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
-            connections.spawn(boxed(serve_local(
-                Box::new(stream),
-                admission,
-                router.clone(),
-                closed.clone(),
-            )));
+        if let Some((listener, file)) = socket {
+            let router = routes::router(shared.clone()).layer(Extension(Caller::local()));
+            let mut listening = SocketListener::new(listener, file.0.clone());
+            while let Some((stream, admission)) = closed.run_until_cancelled(listening.accept()).await {
+                connections.spawn(boxed(serve_local(
+                    Box::new(stream),
+                    admission,
+                    router.clone(),
+                    closed.clone(),
+                )));
+            }
+        } else {
+            closed.cancelled().await;
+            shared.http_server.close();
         }
-        drop(listening);
         connections.close();
         let drained = async {
             connections.wait().await;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use macula::NodeId;
 use macula::config::fleet::FleetFile;
 use macula::mesh::{BoardDecision, FleetTerms, Invite};
+use macula::{Node, NodeId};
 use macula_proto::report;
 
 use crate::answer::{Document, json};
@@ -12,12 +12,13 @@ use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
 use crate::input::{Body, Path};
 use crate::request::Request;
+use crate::rollout::Rollout;
 
 /// Minimum length of the start of a board's id.
 const ID_CHARS_MIN: usize = 8;
 
 pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
-    check_server(&request)?;
+    check_server(&request.node)?;
     json(request.shared.rollout.fleet())
 }
 
@@ -32,20 +33,29 @@ pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document
 }
 
 pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {
-    let operator = request.node.operator();
-    check_server(&request)?;
-    if let Some(version) = request.shared.rollout.replace(&request.node, fleet)? {
-        let user = &request.caller.name;
-        report!(
-            operator.admin_events(),
-            Info,
-            "fleet_applied",
-            "applied a fleet file",
-            version = version,
-            user = user
-        );
-    }
+    store(&request.node, &request.shared.rollout, fleet, &request.caller.name)?;
     json(())
+}
+
+/// Replaces a server's file on behalf of `user`. Returns its version, unless the server has that version or a later one.
+pub(crate) fn store(
+    node: &Node,
+    rollout: &Rollout,
+    fleet: api::Fleet,
+    user: &str,
+) -> Result<Option<u64>, Failure> {
+    check_server(node)?;
+    let Some(version) = rollout.replace(node, fleet)? else { return Ok(None) };
+    let operator = node.operator();
+    report!(
+        operator.admin_events(),
+        Info,
+        "fleet_applied",
+        "applied a fleet file",
+        version = version,
+        user = user
+    );
+    Ok(Some(version))
 }
 
 pub(crate) async fn invite(
@@ -128,8 +138,8 @@ async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDec
     json(())
 }
 
-fn check_server(request: &Request) -> Result<(), Failure> {
-    if !request.node.operator().mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
+fn check_server(node: &Node) -> Result<(), Failure> {
+    if !node.operator().mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
         let hint = "run the command at a server; `macula_ctl fleet init` sets one up";
         return Err(
             Failure::new(ErrorCode::Conflict, "this node does not hold its mesh's key").hint(Some(hint))

@@ -10,7 +10,7 @@
 //! | `http` | The HTTP listener, authentication, sessions and tokens |
 //! | `routes`, `shared`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
 //! | `forward`, `remote` | Requests to and from other nodes |
-//! | `rollout` | The distribution of the fleet file |
+//! | `rollout`, `fleet_rollout` | The distribution of the fleet file, and its handle [`FleetRollout`] |
 //! | `web`, `live` | The web console's files and live views |
 //! | all others | Handlers, one module per subject |
 //!
@@ -49,6 +49,7 @@ mod error;
 mod events;
 mod fields;
 mod fleet;
+mod fleet_rollout;
 mod forward;
 mod groups;
 mod health;
@@ -89,6 +90,7 @@ mod with_admin;
 pub use admin::Admin;
 pub use control::Control;
 pub use error::AdminError;
+pub use fleet_rollout::{ApplyError, ApplyOptions, FleetRollout, SiteRollout};
 use macula_http::{answer, failure, input};
 #[cfg(windows)]
 pub use sys::pipe;

@@ -14,8 +14,9 @@ use std::time::Duration;
 use data_encoding::BASE32_NOPAD;
 use macula::config::fleet::{FleetFile, is_hash};
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
-use macula::{Node, NodeId, WeakNode};
+use macula::{Member, Node, NodeId, WeakNode};
 use macula_proto::erase::boxed;
+use macula_proto::pacing::pause_after_scan;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
@@ -31,6 +32,9 @@ const PROGRESS_FILE: &str = "fleet-sites.json";
 const ASSIGNMENT_ROUTE: &str = "/v1/assignment";
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval between reviews while all live sites are done and the membership is unchanged. They notice changed certificates.
+const IDLE_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval between checks of the boards that replace others.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
@@ -52,6 +56,10 @@ struct DesiredState {
     sites: Plan,
     servers: Plan,
     has_unsaved_reports: bool,
+    /// The time before which reports are saved only for the sake of a stage.
+    next_save: Option<Instant>,
+    /// The members and the time of the last review, if it has left nothing to do.
+    idle_since: Option<(Arc<[Member]>, Instant)>,
 }
 
 impl Assignment {
@@ -107,6 +115,7 @@ impl Rollout {
         files::save(node, FLEET_FILE, &fleet)?;
         desired.fleet = fleet;
         desired.file = file;
+        desired.idle_since = None;
         for plan in [&mut desired.sites, &mut desired.servers] {
             plan.sites.values_mut().for_each(|site| site.is_planned = false);
         }
@@ -154,12 +163,24 @@ impl Rollout {
     /// Applies the membership, and starts the requests that are due.
     fn review(self: &Arc<Self>, node: &Node) {
         let desired = &mut *self.desired.lock();
-        if desired.fleet.version == 0 {
+        let members = node.members();
+        let is_idle = desired
+            .idle_since
+            .as_ref()
+            .is_some_and(|(seen, at)| Arc::ptr_eq(seen, &members) && at.elapsed() < IDLE_REVIEW_INTERVAL);
+        if desired.fleet.version == 0 || is_idle {
             return;
         }
         let (sites, servers) = desired.observe(node);
         let batch = usize::try_from(desired.fleet.batch).unwrap_or(usize::MAX);
-        for (id, step) in desired.sites.steps(Instant::now(), batch, &sites) {
+        let steps = desired.sites.steps(Instant::now(), batch, &sites);
+        // After a restart, this node must know the sites that a stage may have cut off.
+        let is_stage = batch > 0 && steps.iter().any(|(_, step)| *step == Step::Assign);
+        if is_stage || desired.has_unsaved_reports && desired.next_save.is_none_or(|at| at <= Instant::now())
+        {
+            desired.save_reports(node);
+        }
+        for (id, step) in steps {
             let scope = scope_of(node, &id).filter(|_| step == Step::Assign);
             let body = scope.and_then(|scope| {
                 serde_json::to_vec(&assignment(&desired.fleet, &desired.file, &scope)).ok()
@@ -169,11 +190,8 @@ impl Rollout {
         for (id, _) in desired.servers.steps(Instant::now(), 0, &servers) {
             tokio::spawn(boxed(self.clone().send_file(node.clone(), id, desired.fleet.clone())));
         }
-        if desired.has_unsaved_reports {
-            let reports: Vec<_> =
-                desired.sites.sites.iter().map(|(id, it)| (id.to_string(), &it.reported)).collect();
-            desired.has_unsaved_reports = files::save(node, PROGRESS_FILE, &reports).is_err();
-        }
+        let is_done = !desired.has_unsaved_reports && desired.sites.is_done() && desired.servers.is_done();
+        desired.idle_since = is_done.then(|| (members, Instant::now()));
     }
 
     async fn request_site(self: Arc<Self>, node: Node, id: NodeId, body: Option<Vec<u8>>) {
@@ -235,6 +253,13 @@ impl Rollout {
 }
 
 impl DesiredState {
+    fn save_reports(&mut self, node: &Node) {
+        let reports: Vec<_> =
+            self.sites.sites.iter().map(|(id, it)| (id.to_string(), &it.reported)).collect();
+        self.has_unsaved_reports = files::save(node, PROGRESS_FILE, &reports).is_err();
+        self.next_save = Some(Instant::now() + pause_after_scan(reports.len()));
+    }
+
     /// Updates the plans, and returns the sites in the order of their names, and the other servers.
     fn observe(&mut self, node: &Node) -> (Vec<NodeId>, Vec<NodeId>) {
         let mut instances = HashMap::new();

@@ -26,7 +26,7 @@ pub(super) struct SiteProgress {
     wanted: String,
     /// Whether `wanted` is from the current file.
     pub(super) is_planned: bool,
-    /// The site's last answer.
+    /// The site's last answer, or the state that an unanswered assignment may have caused.
     pub(super) reported: AssignmentStatus,
     /// The reason why the site has rejected the last request.
     rejection: Option<String>,
@@ -107,6 +107,12 @@ impl SiteProgress {
         }
     }
 
+    /// Assumes that the site is trying the settings, since they may cut it off before it can answer.
+    fn on_assign(&mut self) {
+        self.reported.digest = format!("{}.", settings_part(&self.wanted));
+        self.reported.state = SettingsState::Pending;
+    }
+
     pub(super) fn on_response(&mut self, now: Instant, response: Result<AssignmentStatus, RequestError>) {
         self.is_busy = false;
         let is_first_answer = response.is_ok() && self.requests == 0;
@@ -127,6 +133,14 @@ impl SiteProgress {
 }
 
 impl Plan {
+    /// Returns whether no request is in progress, and no live site needs one.
+    pub(super) fn is_done(&self) -> bool {
+        let has_outcome = |site: &SiteProgress| {
+            site.is_fresh && site.has_assignment() && site.reported.state != SettingsState::Pending
+        };
+        self.sites.values().all(|site| !site.is_busy && (site.instance.is_none() || has_outcome(site)))
+    }
+
     /// Returns the requests to send now. A stage has `batch` sites, or all of them if that is 0, in the given `order`.
     pub(super) fn steps(&mut self, now: Instant, batch: usize, order: &[NodeId]) -> Vec<(NodeId, Step)> {
         let mut places = match batch {
@@ -144,7 +158,7 @@ impl Plan {
                 places -= 1;
             }
             // A new board has no users, and nothing to lose.
-            let may_change = site.is_admitted || site.reported.version == 0;
+            let may_change = site.is_admitted || site.holds_up() || site.reported.version == 0;
             let step = match site.has_assignment() {
                 _ if !site.is_fresh => Step::Ask,
                 true if site.reported.state == SettingsState::Pending => Step::Ask,
@@ -153,6 +167,9 @@ impl Plan {
             };
             if !site.is_busy && site.next_request.is_none_or(|at| at <= now) && steps.len() < requests_max {
                 site.is_busy = true;
+                if step == Step::Assign {
+                    site.on_assign();
+                }
                 steps.push((*id, step));
             }
         }
@@ -211,6 +228,36 @@ mod tests {
         assert!(site.holds_up());
         site.plan("corrected.more-users".into());
         assert!(!site.holds_up());
+    }
+
+    /// Returns the plan of a server that has just started with these reports, and has heard from the `live` sites.
+    fn restarted(reports: [(NodeId, &str, SettingsState); 2], live: &[NodeId]) -> Plan {
+        let mut plan = Plan::default();
+        for (id, digest, state) in reports {
+            let site = plan.sites.entry(id).or_default();
+            site.reported =
+                AssignmentStatus { version: 1, digest: digest.into(), state, ..Default::default() };
+            site.plan("new.users".into());
+            site.set_instance(live.contains(&id).then_some(1));
+            site.is_fresh = live.contains(&id);
+        }
+        plan
+    }
+
+    #[test]
+    fn an_unanswered_assignment_holds_up_the_rollout_after_a_restart() {
+        let order @ [first, second] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
+        let mut plan = restarted(order.map(|id| (id, "old.users", Current)), &order);
+        assert_eq!(plan.steps(Instant::now(), 1, &order), [(first, Step::Assign)]);
+        let saved = order.map(|id| (id, &*plan.sites[&id].reported.digest, plan.sites[&id].reported.state));
+        assert_eq!(restarted(saved, &[second]).steps(Instant::now(), 1, &order), []);
+    }
+
+    #[test]
+    fn a_site_that_holds_up_the_rollout_gets_new_users_after_a_restart() {
+        let order @ [first, second] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
+        let mut plan = restarted([(first, "new.others", Pending), (second, "old.others", Current)], &order);
+        assert_eq!(plan.steps(Instant::now(), 1, &order), [(first, Step::Assign)]);
     }
 
     #[test]
