@@ -22,7 +22,9 @@ pub(crate) const TOTAL_BYTES: u64 = 32 << 30;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-static DISKS: Mutex<Vec<Weak<Disk>>> = Mutex::new(Vec::new());
+/// The disks by their roots.
+static DISKS: Mutex<BTreeMap<PathBuf, Vec<Weak<Disk>>>> = Mutex::new(BTreeMap::new());
+static LAST_USED: Mutex<Weak<Disk>> = Mutex::new(Weak::new());
 
 /// The creation time that each file of a [rebooted](Disk::reboot_into) disk reports, by its inode and real creation time.
 static CREATION_TIMES: Mutex<BTreeMap<(u64, Duration), Duration>> = Mutex::new(BTreeMap::new());
@@ -78,7 +80,7 @@ impl Disk {
             dirty: Mutex::default(),
             before_next_sync: Mutex::default(),
         });
-        DISKS.lock().push(Arc::downgrade(&disk));
+        DISKS.lock().entry(disk.root.clone()).or_default().push(Arc::downgrade(&disk));
         Ok(disk)
     }
 
@@ -136,17 +138,17 @@ impl Disk {
 
     /// Returns the disk of the file `fd`, which has this `inode`.
     pub(crate) fn of(fd: RawFd, inode: u64) -> Option<Arc<Self>> {
-        let disks: Vec<_> = DISKS.lock().iter().filter_map(Weak::upgrade).collect();
+        let last = LAST_USED.lock().upgrade();
         // This only saves reading the link. The lock is taken while a crash copies the files.
-        let is_dirty = |disk: &&Arc<Self>| disk.dirty.try_lock().is_some_and(|it| it.contains_key(&inode));
-        if let Some(disk) = disks.iter().find(is_dirty) {
-            return Some(disk.clone());
-        }
-        Self::at(&fs::read_link(link_to(fd)).ok()?)
+        let is_dirty = |disk: &Arc<Self>| disk.dirty.try_lock().is_some_and(|it| it.contains_key(&inode));
+        let disk = last.filter(is_dirty).or_else(|| Self::at(&fs::read_link(link_to(fd)).ok()?))?;
+        *LAST_USED.lock() = Arc::downgrade(&disk);
+        Some(disk)
     }
 
     pub(crate) fn at(path: &Path) -> Option<Arc<Self>> {
-        DISKS.lock().iter().filter_map(Weak::upgrade).find(|disk| path.starts_with(&disk.root))
+        let disks = DISKS.lock();
+        path.ancestors().filter_map(|root| disks.get(root)).flatten().find_map(Weak::upgrade)
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {

@@ -26,8 +26,8 @@ enum Stage {
     Running,
 }
 
-/// Builds a runtime that starts at the simulation's current time, and is never dropped.
-pub(crate) fn build(builder: &mut Builder, blocking_clock: Monotonic) -> &'static Runtime {
+/// Builds a runtime that starts at the simulation's current time.
+pub(crate) fn build(builder: &mut Builder, blocking_clock: Monotonic) -> Runtime {
     let worker: &Worker = Box::leak(Box::default());
     let previous = MONOTONIC.replace(Monotonic::Simulated);
     let runtime = builder
@@ -51,7 +51,7 @@ pub(crate) fn build(builder: &mut Builder, blocking_clock: Monotonic) -> &'stati
         .build()
         .expect("the runtime should start");
     MONOTONIC.set(previous);
-    Box::leak(Box::new(runtime))
+    runtime
 }
 
 /// Sets the process's clocks to the time of the current runtime.

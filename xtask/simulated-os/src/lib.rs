@@ -15,10 +15,13 @@ mod disk;
 mod environment;
 mod executor;
 #[allow(unsafe_code)]
+mod heap;
+#[allow(unsafe_code)]
 mod overrides;
 mod runtime;
 mod space;
 
 pub use disk::{Disk, DiskUsage, Unsynced};
 pub use environment::step_wall_clock;
+pub use heap::{AccountingAllocator, HeapAccount};
 pub use runtime::{Machine, run};

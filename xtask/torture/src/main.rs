@@ -16,6 +16,7 @@
 //!
 //! The subcommands test delivery instead. [`deployment`] simulates a server with its sites, and [`sessions`] clients that roam
 //! among gateways. [`backlogs`] accounts for every acknowledged message while machines are replaced and backlogs fill up.
+//! [`fleet`] enrols boards and changes their settings.
 
 mod backlogs;
 mod batch;
@@ -27,6 +28,7 @@ mod deployment;
 mod disk;
 mod driver;
 mod faults;
+mod fleet;
 mod model;
 mod node;
 mod process;
@@ -41,6 +43,10 @@ mod work;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use macula_simulated_os::AccountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: AccountingAllocator = AccountingAllocator;
 
 /// Runs elections, locks and logs on node processes under process, network, disk and clock faults, and
 /// verifies the recorded history.
@@ -65,6 +71,8 @@ enum Command {
     Sessions(sessions::Options),
     /// Replace and retire simulated machines and fill backlogs, and verify that every loss is counted
     Backlogs(backlogs::Options),
+    /// Enrol simulated boards and change their settings under faults, or measure a large fleet
+    Fleet(fleet::Options),
     /// Run a single node with its workload
     #[command(hide = true)]
     Node(node::Options),
@@ -76,6 +84,7 @@ fn main() -> ExitCode {
         Some(Command::Deployment(options)) => deployment::run(&options),
         Some(Command::Sessions(options)) => sessions::run(&options),
         Some(Command::Backlogs(options)) => backlogs::run(&options),
+        Some(Command::Fleet(options)) => fleet::run(&options),
         Some(Command::Node(options)) => node::run(options),
         None => driver::run(&arguments.options),
     };

@@ -27,13 +27,20 @@ pub(crate) struct Outcome {
 /// Runs `workload` and exits, if [`spawn`] has started this process.
 pub(crate) fn run_if_child<F: Future<Output = Report>>(workload: impl FnOnce(u64) -> F + Send) {
     let Some(seed) = std::env::var(SEED_VARIABLE).ok().and_then(|seed| seed.parse().ok()) else { return };
+    print!("{}", serde_json::to_string(&run_here(seed, workload)).expect("the keys are strings"));
+    std::process::exit(0);
+}
+
+/// Runs `workload` in this process, which can do so only once.
+pub(crate) fn run_here<F: Future<Output = Report>>(
+    seed: u64,
+    workload: impl FnOnce(u64) -> F + Send,
+) -> Report {
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt().with_env_filter(filter).with_timer(VirtualTime).with_ansi(false).init();
     }
     RedbStore::disable_writer_threads();
-    let report = macula_simulated_os::run(seed, || workload(seed));
-    print!("{}", serde_json::to_string(&report).expect("the keys are strings"));
-    std::process::exit(0);
+    macula_simulated_os::run(seed, || workload(seed))
 }
 
 /// Runs this program again for one seed, with `extra_arguments` after its own.

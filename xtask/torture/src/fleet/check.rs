@@ -1,0 +1,289 @@
+//! The invariants of a fleet.
+//!
+//! | Kind | Invariant |
+//! |---|---|
+//! | `name` | A board enrols under its own name. One whose name is taken is refused, and listed as waiting |
+//! | `file` | The server keeps the file that it has confirmed |
+//! | `status` | A site that is reported as current has exactly its settings and users, and no site refuses them |
+//! | `users` | A site never has another site's user, and its own can sign in |
+//! | `stages` | A harmful change reaches only one stage of the sites that had settings, and none of them twice |
+//! | `progress` | After the faults, all sites become current and all replaced boards are retired |
+//! | `readings` | Each acknowledged reading reaches the server's history, unless its board was destroyed |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use macula::config::Origin;
+use macula::coordination::LogOffset;
+use macula::{Error, Node, NodeId};
+use macula_console::api::SettingsState;
+use macula_console::{ApplyOptions, SiteRollout};
+use macula_gateway::UsersFile;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::device;
+use super::host::Host;
+use super::revision::{HARMFUL_ALPN, Revision, SITE_PREFIX};
+use super::world::{HISTORY_LOG, POLL_INTERVAL, World};
+use crate::report::ALLOWED;
+use crate::sessions::history::now;
+
+/// Time allowed for anything that must happen eventually. It covers a trial and the longest delay between two enrolment requests.
+const PROGRESS_TIMEOUT: Duration = Duration::from_mins(8);
+
+#[derive(Default)]
+struct Observer {
+    states: BTreeMap<NodeId, SettingsState>,
+    /// The boards that have been current. Others do not wait for a stage.
+    established: BTreeSet<NodeId>,
+    trials: Vec<HarmfulTrial>,
+}
+
+struct HarmfulTrial {
+    board: Rc<Host>,
+    alpn: String,
+    is_staged: bool,
+    has_ended: bool,
+}
+
+/// Checks the invariants that hold at all times. Never returns.
+pub(super) async fn observe(world: Rc<World>) {
+    let mut observer = Observer::default();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        observer.check_server(&world);
+        for board in world.boards() {
+            observer.check_stages(&world, &board);
+            if let Some(user) =
+                users_of(&board).iter().find(|it| it.starts_with(SITE_PREFIX) && **it != board.name)
+            {
+                world.fail("users", &format!("{} has the user of {user}", board.name));
+            }
+        }
+    }
+}
+
+/// Waits until a board has its certificate.
+pub(super) async fn enrolment(world: &World, board: &Host) {
+    eventually(world, "progress", async || {
+        scope_of(board).is_none().then(|| format!("{} has not enrolled", board.name))
+    })
+    .await;
+}
+
+/// Waits until the server lists a board as one whose name is taken.
+pub(super) async fn refusal(world: &World, namesake: &Host) {
+    eventually(world, "name", async || {
+        if let Some(scope) = scope_of(namesake) {
+            world.fail("name", &format!("a second board has enrolled as {scope}"));
+        }
+        let waiting =
+            world.server.node().map(|node| node.operator().mesh().waiting_boards()).unwrap_or_default();
+        let is_listed = waiting.iter().any(|it| Some(it.id) == namesake.id() && it.is_name_taken);
+        (!is_listed).then(|| format!("the second {} is not listed as waiting", namesake.name))
+    })
+    .await;
+}
+
+/// Waits until the server lists exactly the fleet's boards, as members that are current.
+pub(super) async fn convergence(world: &World) {
+    let revision = world.revision().expect("no file is being applied");
+    eventually(world, "progress", async || {
+        let listing =
+            world.server.run(|node, rollout| async move { (rollout.sites(), node.members().len()) });
+        let Some((sites, members)) = listing.await else { return Some("the server is down".into()) };
+        retry_after_outage(world, revision, &sites).await;
+        let boards: BTreeMap<_, _> =
+            world.boards().into_iter().filter_map(|it| Some((it.node()?.node_id(), it))).collect();
+        if let Some(site) =
+            sites.iter().find(|it| it.state != SettingsState::Current && boards.contains_key(&it.id))
+        {
+            return Some(format!("{} is {:?}: {:?}", site.name, site.state, site.problem));
+        }
+        if let Some(site) = sites.iter().find(|it| !boards.contains_key(&it.id)) {
+            return Some(format!(
+                "{} is listed with the board {}, which is gone",
+                site.name,
+                site.id.short()
+            ));
+        }
+        if sites.len() < world.boards.borrow().len() || members <= sites.len() {
+            return Some(format!("the server has only {} sites and {members} members", sites.len()));
+        }
+        sites.iter().for_each(|site| check_site(world, revision, site, &boards[&site.id]));
+        None
+    })
+    .await;
+}
+
+pub(super) async fn sign_ins(world: &Rc<World>) {
+    let common_user = world.revision().expect("no file is being applied").common_user();
+    let mut tasks = JoinSet::new();
+    for board in world.boards() {
+        let world = world.clone();
+        let users = [common_user.clone(), board.name.clone()];
+        tasks.spawn_local(async move {
+            for user in users {
+                if !device::signs_in(&board, &user).await {
+                    world.fail("users", &format!("{user} cannot sign in at {}", board.name));
+                }
+            }
+        });
+    }
+    tasks.join_all().await;
+}
+
+/// Publishes one more reading at each site, and waits until the history has all that were acknowledged.
+/// The devices of the first `subscribers` sites also subscribe to commands.
+pub(super) async fn readings(world: &World, subscribers: usize) {
+    let mut tasks = JoinSet::new();
+    for (site, board) in world.boards().into_iter().enumerate() {
+        tasks.spawn_local(device::send_reading(board, site < subscribers));
+    }
+    if tasks.join_all().await.contains(&None) {
+        world.fail("readings", "a site that is current has not accepted a reading");
+    }
+    let mut missing = BTreeSet::new();
+    for board in world.boards() {
+        missing.extend(
+            board.readings.borrow().iter().map(|it| format!("sites.{}.meter.hall: {it}", board.name)),
+        );
+    }
+    world.count("acknowledged readings", missing.len());
+    let mut next = LogOffset(0);
+    eventually(world, "readings", async || {
+        let from = next;
+        if let Some(Ok((messages, end))) = world.server.run(move |node, _| read_history(node, from)).await {
+            messages.iter().for_each(|message| _ = missing.remove(message));
+            next = end;
+        }
+        missing
+            .first()
+            .map(|first| format!("the history lacks {} readings, such as `{first}`", missing.len()))
+    })
+    .await;
+}
+
+impl Observer {
+    fn check_server(&mut self, world: &World) {
+        let Some(((revision, version), rollout)) = world.applied.get().zip(world.server.rollout()) else {
+            return;
+        };
+        if rollout.file().map(|file| file.version) != Some(version) {
+            world.fail("file", "the server has lost the file that it had confirmed");
+        }
+        for site in rollout.sites() {
+            if self.states.insert(site.id, site.state) != Some(site.state) {
+                world.note(&format!(
+                    "{} ({}) is {:?}: {:?}",
+                    site.name,
+                    site.id.short(),
+                    site.state,
+                    site.problem
+                ));
+                world.count(&format!("sites that became {:?}", site.state), 1);
+            }
+            self.established.extend((site.state == SettingsState::Current).then_some(site.id));
+            if let Some(board) = world.boards().iter().find(|board| board.id() == Some(site.id)) {
+                check_site(world, revision, &site, board);
+            }
+        }
+    }
+
+    fn check_stages(&mut self, world: &World, board: &Rc<Host>) {
+        let Some(node) = board.node() else { return };
+        let alpn = node.operator().get_config("quic.alpn").expect("the key exists").value.to_string();
+        let mut is_new = alpn.contains(HARMFUL_ALPN);
+        for trial in self.trials.iter_mut().filter(|trial| Rc::ptr_eq(&trial.board, board)) {
+            if trial.alpn == alpn && trial.has_ended {
+                world.fail("stages", &format!("{} tries {alpn} again", board.name));
+            }
+            trial.has_ended |= trial.alpn != alpn;
+            is_new &= trial.alpn != alpn;
+        }
+        if !is_new {
+            return;
+        }
+        world.note(&format!("{} tries {alpn}", board.name));
+        let is_staged = self.established.contains(&node.node_id());
+        let holds_up = |it: &&HarmfulTrial| it.alpn == alpn && it.is_staged && !it.board.is_destroyed();
+        if let Some(earlier) = self.trials.iter().find(holds_up).filter(|_| is_staged) {
+            world.fail("stages", &format!("{alpn} has reached {} after {}", board.name, earlier.board.name));
+        }
+        self.trials.push(HarmfulTrial { board: board.clone(), alpn, is_staged, has_ended: false });
+    }
+}
+
+/// Compares the server's report about a site with its board.
+fn check_site(world: &World, revision: Revision, site: &SiteRollout, board: &Host) {
+    let name = &board.name;
+    if site.name != *name {
+        world.fail("name", &format!("{name} has enrolled as {}", site.name));
+    }
+    if site.state == SettingsState::Refused {
+        world.fail("status", &format!("{name} has refused its settings: {:?}", site.problem));
+    }
+    let Some(node) = board.node().filter(|_| site.state == SettingsState::Current) else { return };
+    for (key, expected) in revision.settings() {
+        let entry = node.operator().get_config(key).expect("the key exists");
+        let actual = (entry.origin != Origin::Default).then(|| entry.value.to_string());
+        if actual != expected {
+            world.fail(
+                "status",
+                &format!("{name} is current with {key} = {actual:?} instead of {expected:?}"),
+            );
+        }
+    }
+    let users = users_of(board);
+    if users != revision.users(name) {
+        world.fail("status", &format!("{name} is current in {revision:?} with the users {users:?}"));
+    }
+}
+
+/// Runs `fleet apply --retry` once if a site has rolled back, since a trial cannot tell an outage from a harmful change.
+async fn retry_after_outage(world: &World, revision: Revision, sites: &[SiteRollout]) {
+    let is_excused = |site: &SiteRollout| {
+        site.state == SettingsState::RolledBack
+            && world.disturbed.borrow().iter().any(|name| *name == site.name || *name == world.server.name)
+    };
+    if sites.iter().any(is_excused) {
+        world.disturbed.take();
+        world.count(&format!("{ALLOWED} an outage during a trial: retries"), 1);
+        world.apply(revision, ApplyOptions::default().retry()).await;
+    }
+}
+
+/// Waits until there is no `obstacle`, and otherwise reports the last one.
+async fn eventually(world: &World, kind: &str, mut obstacle: impl AsyncFnMut() -> Option<String>) {
+    let deadline = now() + PROGRESS_TIMEOUT;
+    while let Some(obstacle) = obstacle().await {
+        if now() >= deadline {
+            return world.fail(kind, &obstacle);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn scope_of(board: &Host) -> Option<String> {
+    board.node().and_then(|node| node.operator().mesh().scope_of(&node.node_id()))
+}
+
+fn users_of(board: &Host) -> BTreeSet<String> {
+    UsersFile::at(board.data_dir().join("users")).names().unwrap_or_default().into_iter().collect()
+}
+
+/// Returns the messages from `next` on as `TOPIC: PAYLOAD`, and the offset that follows them.
+async fn read_history(node: Node, mut next: LogOffset) -> Result<(Vec<String>, LogOffset), Error> {
+    let log = node.log(HISTORY_LOG)?;
+    let mut messages = Vec::new();
+    loop {
+        let entries = log.read(next).await?.entries;
+        let Some(last) = entries.last() else { return Ok((messages, next)) };
+        next = LogOffset(last.offset.0 + 1);
+        for entry in &entries {
+            messages.extend(entry.message().map(|it| format!("{}: {}", it.topic, it.payload.escape_ascii())));
+        }
+    }
+}

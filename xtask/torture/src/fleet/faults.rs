@@ -1,0 +1,155 @@
+//! Injects and repairs the planned faults.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use macula::mesh::BoardDecision;
+use macula_console::ApplyOptions;
+use macula_simulated_os::Unsynced;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::check;
+use super::host::{Host, Impairment};
+use super::plan::{FleetFault, PlannedFault, PlantedBug};
+use super::revision::Revision;
+use super::world::{POLL_INTERVAL, World};
+
+/// Time in which a site tries a harmful setting, rolls it back, and could get it again.
+const ROLLBACK_PERIOD: Duration = Duration::from_secs(220);
+
+/// Maximum number of syncs that a power cut lets pass, so that it can hit any step of an enrolment or a change.
+const SYNCS_MAX: u32 = 12;
+
+struct Injection {
+    world: Rc<World>,
+    fault: PlannedFault,
+    rng: StdRng,
+    /// The sites for whose name a second board is asking.
+    contested: Rc<RefCell<BTreeSet<usize>>>,
+}
+
+/// Injects all faults, and returns when they are repaired.
+pub(super) async fn inject(world: &Rc<World>, plan: &[PlannedFault]) {
+    let contested = Rc::new(RefCell::default());
+    let mut tasks = JoinSet::new();
+    for &fault in plan {
+        let rng = StdRng::seed_from_u64(fault.seed);
+        let mut injection = Injection { world: world.clone(), fault, rng, contested: contested.clone() };
+        tasks.spawn_local(async move {
+            let PlannedFault { number, kind, site, start, .. } = fault;
+            sleep(start).await;
+            injection.world.note(&format!("fault {number} begins: {kind:?}, site {site}"));
+            if injection.run().await.is_some() {
+                injection.world.note(&format!("fault {number} ends"));
+                injection.world.report.borrow_mut().count_faults(&[kind], &[kind]);
+            }
+        });
+    }
+    tasks.join_all().await;
+}
+
+/// The methods return `None` if another fault prevents this one.
+impl Injection {
+    async fn run(&mut self) -> Option<()> {
+        let PlannedFault { kind, site, length, .. } = self.fault;
+        let board = self.world.boards.borrow()[site].clone();
+        let server = self.world.server.clone();
+        match kind {
+            FleetFault::Cut => self.disturb(&board).impair(Impairment::Cut, 3 * length).await,
+            FleetFault::Lossy => self.disturb(&board).impair(Impairment::Lossy, length).await,
+            FleetFault::PowerCut => self.cut_power(&board).await?,
+            FleetFault::ServerPowerCut => self.cut_power(&server).await?,
+            FleetFault::ServerRestart => self.restart_server().await?,
+            FleetFault::NameClash | FleetFault::Replace => {
+                self.contested.borrow_mut().insert(site).then_some(())?;
+                check::enrolment(&self.world, &board).await;
+                match kind {
+                    FleetFault::Replace => self.replace(&board).await,
+                    _ => self.clash(&board).await,
+                }
+                self.contested.borrow_mut().remove(&site);
+            }
+            FleetFault::Change => {
+                let mut next = self.next_revision()?;
+                next.exports += self.rng.random_range(0..=1);
+                next.batch = self.rng.random_range(0..=2);
+                self.world.apply(next, ApplyOptions::default()).await;
+            }
+            FleetFault::HarmfulChange => {
+                let harmful = Revision { is_harmful: true, batch: 1, ..self.next_revision()? };
+                self.world.apply(harmful, ApplyOptions::default()).await;
+                sleep(if self.rng.random() { ROLLBACK_PERIOD } else { length }).await;
+                self.world.apply(harmful.next(), ApplyOptions::default()).await;
+            }
+        }
+        Some(())
+    }
+
+    fn next_revision(&self) -> Option<Revision> {
+        self.world.revision().filter(|revision| !revision.is_harmful).map(Revision::next)
+    }
+
+    fn disturb<'a>(&self, host: &'a Host) -> &'a Host {
+        self.world.disturbed.borrow_mut().push(host.name.clone());
+        host
+    }
+
+    async fn cut_power(&mut self, host: &Host) -> Option<()> {
+        let unsynced = if self.rng.random() { Unsynced::Torn } else { Unsynced::Lost };
+        let syncs = self.rng.random_range(0..=SYNCS_MAX);
+        let downtime = self.fault.length / 2;
+        self.disturb(host).cut_power(unsynced, syncs, downtime).await?;
+        sleep(downtime).await;
+        Some(())
+    }
+
+    async fn restart_server(&self) -> Option<()> {
+        let server = self.disturb(&self.world.server);
+        let downtime = self.fault.length / 2;
+        server.stop(downtime).await?;
+        if self.world.has_bug(PlantedBug::ForgetFile) {
+            let _ = std::fs::remove_file(server.data_dir().join("fleet.json"));
+        }
+        sleep(downtime).await;
+        Some(())
+    }
+
+    async fn clash(&self, holder: &Host) {
+        if self.world.has_bug(PlantedBug::GiveNameAway) {
+            self.mark_for_replacement(holder).await;
+        }
+        let namesake = self.world.new_board(self.fault.site, Duration::ZERO);
+        sleep(self.fault.length).await;
+        check::refusal(&self.world, &namesake).await;
+        namesake.destroy();
+    }
+
+    /// Starts the new board before or after the operator's decision.
+    async fn replace(&mut self, old: &Host) {
+        old.destroy();
+        let new = self.world.new_board(self.fault.site, self.fault.length.mul_f64(self.rng.random()));
+        self.world.boards.borrow_mut()[self.fault.site] = new;
+        sleep(self.fault.length / 2).await;
+        self.mark_for_replacement(old).await;
+    }
+
+    async fn mark_for_replacement(&self, board: &Host) {
+        let id = board.id().expect("the board has enrolled");
+        loop {
+            let name = board.name.clone();
+            let decision = self
+                .world
+                .server
+                .run(move |node, _| node.operator().mesh().decide(id, &name, BoardDecision::Replace));
+            if let Some(Ok(())) = decision.await {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
