@@ -19,9 +19,12 @@ impl Config {
         let derived = self.derived_scope_name();
         let Some(name) = section.name.as_deref().or(certified).or(derived.as_deref()) else {
             if section.name_from != NameSource::Node {
-                let rule =
-                    "this machine has none that is readable and has at most 32 characters: set `scope.name`";
-                return Err(invalid(self, "scope.name_from", &rule));
+                let cause = self.machine_name().err().unwrap_or_default();
+                return Err(invalid(
+                    self,
+                    "scope.name_from",
+                    &format!("{cause}; correct that, or set `scope.name`"),
+                ));
             }
             let rule = "a scope needs a name: set `scope.name` or `node.name`, or join with a ticket from \
                         `macula_ctl invite --scope NAME`";
@@ -63,16 +66,44 @@ impl Config {
     }
 
     fn derived_scope_name(&self) -> Option<String> {
-        let files = match self.scope.name_from {
+        match self.scope.name_from {
             // Many nodes have the default name, and must not end up in one scope.
             NameSource::Node => {
-                return Some(self.node.name.clone()).filter(|name| *name != Self::default().node.name);
+                Some(self.node.name.clone()).filter(|name| *name != Self::default().node.name)
             }
-            NameSource::Hostname => sys::HOST_NAME_FILES,
-            NameSource::Serial => sys::SERIAL_FILES,
-        };
-        files.iter().find_map(|file| machine_name(&std::fs::read_to_string(file).ok()?))
+            NameSource::Hostname | NameSource::Serial => self.machine_name().ok(),
+        }
     }
+
+    /// Returns the host name or the serial number, or the reason why there is none.
+    fn machine_name(&self) -> Result<String, String> {
+        let is_serial = self.scope.name_from == NameSource::Serial;
+        // The boards of a fleet keep their certified names, whereas any other scope would be renamed.
+        let is_whole = is_serial && self.bootstrap.enrol_in_background;
+        read_name(if is_serial { sys::SERIAL_FILES } else { sys::HOST_NAME_FILES }, is_whole)
+    }
+}
+
+/// Returns the first valid name in `files`. Unless it `is_whole`, it ends at the first dot.
+fn read_name(files: &[&str], is_whole: bool) -> Result<String, String> {
+    let mut cause = format!("this machine has none in {}", files.join(", "));
+    for file in files {
+        match std::fs::read_to_string(file) {
+            Ok(text) => {
+                let text = text.trim_matches(['\0', '\n', ' ', '.']);
+                match machine_name(&text.replace('.', if is_whole { "-" } else { "." })) {
+                    Some(name) => return Ok(name),
+                    None => {
+                        cause =
+                            format!("{file} has {text:?}, which is not 1 to 32 letters, digits, `-` and `_`")
+                    }
+                }
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            Err(error) => cause = format!("this user cannot read {file}: {error}"),
+        }
+    }
+    Err(cause)
 }
 
 /// Converts a host name or a serial number to the name of a scope.
@@ -96,6 +127,20 @@ mod tests {
         assert_eq!(super::machine_name("Van-7.example.org\n").as_deref(), Some("van-7"));
         assert_eq!(super::machine_name("10000000A3f9\0").as_deref(), Some("10000000a3f9"));
         assert_eq!(super::machine_name("To Be Filled By O.E.M.\n"), None);
+    }
+
+    #[test]
+    fn a_serial_number_is_read_as_firmware_writes_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = ["absent", "serial"].map(|name| directory.path().join(name));
+        let read = |content: &str| {
+            std::fs::write(&paths[1], content).unwrap();
+            super::read_name(&paths.each_ref().map(|path| path.to_str().unwrap()), true)
+        };
+        assert_eq!(read("10000000A3f9\0").unwrap(), "10000000a3f9");
+        assert_eq!(read("PF2ABC    \n").unwrap(), "pf2abc");
+        assert_eq!(read(".7XK.CN123.\n").unwrap(), "7xk-cn123");
+        assert!(read("Default string\n").unwrap_err().contains("has \"Default string\""));
     }
 
     #[test]
