@@ -5,6 +5,7 @@
 //!
 //! In a mesh without an authority nobody enrols, so a node is listed only while the membership remembers it.
 
+mod audited_config;
 mod metrics;
 mod monitor;
 mod query;
@@ -24,6 +25,7 @@ pub use self::query::SiteQueryError;
 pub use self::retire::Retirement;
 use crate::node::wiring::sites::roster::Entry;
 pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
+pub use crate::node::wiring::sites::schedule::CUT_OFF_SITES_MIN;
 use crate::{Answer, Operator};
 
 /// A node in the list of sites, as far as this node knows it.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use macula_config::check::{self, OWN_FILES};
-use macula_proto::{NodeId, report};
+use macula_proto::report;
 
 use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, ConfigLedger, Entry, Raw, redacted};
 use crate::node::wiring::{durable, tags};
@@ -55,9 +55,7 @@ impl Node {
         if ledger.generation != earlier.generation {
             self.start_trial(&ledger);
         }
-        if let Some(requester) = edit.requester {
-            self.report_remote_edit(requester, edit, &keys);
-        }
+        self.report_edit(edit, &keys);
         Ok(ConfigChange { entries, previous, ledger: earlier, is_remote: edit.requester.is_some() })
     }
 
@@ -69,13 +67,14 @@ impl Node {
         self.inner.ledger.store(Arc::new(ledger));
     }
 
-    fn report_remote_edit(&self, peer: NodeId, edit: &ConfigEdit, keys: &[&'static str]) {
-        let name = self.operator().name_of(&peer).unwrap_or_default();
+    fn report_edit(&self, edit: &ConfigEdit, keys: &[&'static str]) {
         let (action, entries) = match (edit.is_saved, edit.assignments().next()) {
             (false, _) => ("set", entries_of(&self.operator().config(), keys)),
             (true, Some(_)) => ("save", entries_of(&self.inner.ledger.load().next, keys)),
             (true, None) => ("unset", entries_of(&self.inner.ledger.load().next, keys)),
         };
+        let Some(peer) = edit.requester else { return self.report_local_edit(action, &entries) };
+        let name = self.operator().name_of(&peer).unwrap_or_default();
         for Entry { key, value, .. } in entries {
             report!(
                 self.inner.core.events,
@@ -87,6 +86,24 @@ impl Node {
                 value = redacted(&value.to_string()),
                 peer = peer,
                 name = name,
+            );
+        }
+    }
+
+    /// Reports a change that was made at this node, if it has an audit trail.
+    fn report_local_edit(&self, action: &str, entries: &[Entry]) {
+        if !self.operator().config().fleet.report {
+            return;
+        }
+        for Entry { key, value, .. } in entries {
+            report!(
+                self.inner.core.events,
+                Info,
+                "config_changed_locally",
+                "changed the configuration",
+                action = action,
+                key = key.name,
+                value = redacted(&value.to_string()),
             );
         }
     }
@@ -140,6 +157,7 @@ impl Node {
         }
         self.inner.core.durable.set_limits(durable::limits(&config));
         self.inner.config.store(Arc::new(config));
+        self.inner.sites.monitor_changed.notify_one();
         if let Some(plugins) = self.inner.plugins.get() {
             plugins.config_changed();
         }
@@ -247,7 +265,9 @@ impl Operator<'_> {
         let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
         ledger.revert(&keys, &change.ledger);
         self.node.store_ledger(ledger);
-        if change.is_remote && !keys.is_empty() {
+        if !change.is_remote {
+            self.node.report_local_edit("revert", &change.previous);
+        } else if !keys.is_empty() {
             let change = format!("a remote change of `{}` could not be applied", keys.join("`, `"));
             report!(
                 self.node.inner.core.events,

@@ -1,197 +1,222 @@
 //! Follows the status of each site, if `fleet.monitor` is set.
 //!
-//! Nothing is polled across an uplink. A site is asked when it appears, and when it reports that its health has changed.
+//! Nothing is polled. A site is asked when it appears, and when it reports that its health has changed.
 
-use std::collections::HashMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use macula_membership::names::claimed_name;
+use macula_membership::{EventError, Member, MemberState, Membership as _};
 use macula_proto::NodeId;
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Site, SiteHealth, SiteQueryError, SiteState, SiteStatus, query, reporting};
+use super::{SiteHealth, SiteQueryError, SiteState, SiteStatus, query, reporting};
+use crate::node::wiring::sites::Monitor;
+use crate::node::wiring::sites::schedule::{BACKOFF, Presence};
 use crate::{Node, Operator, WeakNode};
 
-const INTERVAL: Duration = Duration::from_secs(2);
-
-/// Number of sites that must vanish together, leaving none, for this node to blame its own uplink.
-const CUT_OFF_SITES_MIN: usize = 3;
-
-/// The outcome of watching one node.
-#[derive(Clone, Copy)]
-struct Watched {
-    /// The last time at which it was alive, or at which its absence could not be judged.
-    excused_at: Instant,
-    /// `None` until it has been alive, or has been absent for the grace period.
-    status: Option<SiteStatus>,
-    /// The run of the node that has answered, unless its answer is outdated.
-    answered_by: Option<u64>,
-}
-
-#[derive(Default)]
-struct Monitor {
-    nodes: HashMap<NodeId, Watched>,
-    /// Whether all sites have vanished together, even if only a moment ago.
-    is_isolated: bool,
-}
+/// Time for which changes of certificates are collected before the list of sites is read again.
+const RELOAD_DELAY: Duration = Duration::from_secs(2);
 
 impl Operator<'_> {
     /// Returns the status of each site by its certified scope, or else by its name. It is empty unless `fleet.monitor` is set.
     ///
     /// While this node is [cut off](SiteStatus::CutOff), the other sites keep their last status.
     pub fn site_statuses(self) -> Vec<(String, SiteStatus)> {
-        self.node.inner.sites.statuses.lock().clone()
+        let mut statuses: Vec<(String, SiteStatus)> = Vec::new();
+        if !self.config().fleet.monitor {
+            return statuses;
+        }
+        let own_health = query::own_report(self.node).health;
+        let monitor = self.node.inner.sites.monitor.lock();
+        let roster = self.node.inner.sites.roster();
+        for (name, id) in &monitor.by_name {
+            let Some(entry) = roster.entries().get(id) else { continue };
+            let status = match monitor.schedule.is_online(id) {
+                Some(true) => status_of(entry.report.as_ref().map(|it| it.health).unwrap_or_default()),
+                Some(false) => SiteStatus::Offline,
+                None if *id != self.node.node_id() => continue,
+                None if monitor.schedule.is_cut_off() => SiteStatus::CutOff,
+                None => status_of(own_health),
+            };
+            match statuses.last_mut().filter(|(last, _)| last == name) {
+                Some((_, other)) => *other = combined(*other, status),
+                None => statuses.push((name.clone(), status)),
+            }
+        }
+        statuses
     }
 }
 
 impl Node {
     pub(crate) fn start_monitoring(&self) {
         if self.operator().config().fleet.monitor {
-            self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(run(self.downgrade()))));
+            for task in [boxed(follow_members(self.downgrade())), boxed(follow_reports(self.downgrade()))] {
+                self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(task)));
+            }
         }
     }
 }
 
-async fn run(node: WeakNode) {
-    let mut monitor = Monitor::default();
-    let mut reports = None;
-    let mut queries = JoinSet::new();
-    while let Some(node) = node.upgrade() {
-        if reports.is_none() {
-            reports = node.subscribe(&reporting::health_pattern(&node)).await.ok();
-        }
-        while let Some(report) = reports.as_mut().and_then(crate::Subscription::try_recv) {
-            monitor.outdate(&report.publisher);
-        }
-        while let Some(Ok((id, outcome))) = queries.try_join_next() {
-            if matches!(outcome, Err(SiteQueryError::NoAnswer | SiteQueryError::Busy)) {
-                monitor.outdate(&id);
-            }
-        }
-        *node.inner.sites.statuses.lock() = monitor.statuses(&node);
-        for member in
-            node.members().iter().filter(|member| member.state == macula_membership::MemberState::Alive)
+async fn follow_members(weak: WeakNode) {
+    let Some(node) = weak.upgrade() else { return };
+    let keeper = node.inner.sites.clone();
+    let mut events = node.inner.core.membership.subscribe();
+    let mut certificates = node.inner.trust_store.subscribe();
+    drop(node);
+    let mut reload_at = Some(Instant::now());
+    let mut changed: Option<Member> = None;
+    while let Some(node) = weak.upgrade() {
+        let now = Instant::now();
+        if let Some(member) = changed.take()
+            && observe(&node, &member)
         {
-            let id = member.id();
-            let Some(watched) = monitor.nodes.get_mut(&id) else { continue };
-            if watched.answered_by.replace(member.instance) != Some(member.instance) {
-                let node = node.clone();
-                queries.spawn(boxed(async move { (id, query::ask(&node, id, &[], false).await) }));
-            }
+            // The nodes of an open mesh come and go without certificates.
+            reload_at.get_or_insert(now + RELOAD_DELAY);
         }
+        if reload_at.take_if(|at| *at <= now).is_some() {
+            // A new subscription skips the events that the list covers.
+            events = node.inner.core.membership.subscribe();
+            reload(&node);
+        }
+        let deadline = advance(&node, now).map(|at| reload_at.unwrap_or(at).min(at)).or(reload_at);
         drop(node);
-        sleep(INTERVAL).await;
+        tokio::select! {
+            event = events.recv() => match event {
+                Ok(event) => changed = Some(event.member().clone()),
+                Err(EventError::Closed) => return,
+                Err(_) => reload_at = Some(now),
+            },
+            Ok(()) = certificates.changed() => reload_at = reload_at.or(Some(Instant::now() + RELOAD_DELAY)),
+            () = keeper.monitor_changed.notified() => {}
+            () = sleep_until(deadline.unwrap_or(now)), if deadline.is_some() => {}
+        }
     }
 }
 
-impl Monitor {
-    fn outdate(&mut self, id: &NodeId) {
-        if let Some(watched) = self.nodes.get_mut(id) {
-            watched.answered_by = None;
-        }
+/// Applies a member's state, and returns whether it is new or has another name.
+fn observe(node: &Node, member: &Member) -> bool {
+    let id = member.id();
+    if id == node.node_id() || node.inner.trust_store.is_retired(&id) {
+        return false;
     }
+    let presence = match member.state {
+        MemberState::Alive => Presence::Alive(member.instance),
+        MemberState::Left => Presence::Departed,
+        state if state.is_present() => Presence::Suspect,
+        _ => Presence::Missing,
+    };
+    let entry = (name_of(node, id, claimed_name(&member.tags)), id);
+    let mut monitor = node.inner.sites.monitor.lock();
+    monitor.schedule.observe(id, presence, Instant::now());
+    member.state.is_present() && monitor.by_name.binary_search(&entry).is_err()
+}
 
-    fn statuses(&mut self, node: &Node) -> Vec<(String, SiteStatus)> {
-        let operator = node.operator();
-        let sites = operator.known_sites();
-        let others: Vec<_> = sites
-            .iter()
-            .filter(|site| site.id != node.node_id())
-            .map(|it| (it.id, it.state, health_of(it)))
-            .collect();
-        let is_cut_off = self.observe(&others, Instant::now(), operator.config().fleet.offline_after);
-        let mut statuses = Vec::new();
-        for site in &sites {
-            let status = match self.nodes.get(&site.id) {
-                Some(watched) => watched.status,
-                None if is_cut_off => Some(SiteStatus::CutOff),
-                None => Some(health_of(site)),
-            };
-            let own_name = (site.id == node.node_id()).then(|| node.name());
-            let name = operator.mesh().scope_of(&site.id).or(own_name).or(site.name.clone());
-            statuses.extend(status.map(|status| (name.unwrap_or_else(|| site.id.short()), status)));
-        }
-        macula_proto::sort::by(&mut statuses, Ord::cmp);
-        statuses.dedup_by(|(name, worse), (first, status)| {
-            if name == first {
-                *status =
-                    (*status).max(if *worse == SiteStatus::Offline { SiteStatus::Degraded } else { *worse });
+/// Reads the whole list of sites, after one has been added, renamed or retired.
+fn reload(node: &Node) {
+    let sites = node.operator().site_states();
+    let mut listed = BTreeSet::new();
+    let mut names = Vec::new();
+    for site in &sites {
+        let own_name = (site.id == node.node_id()).then(|| node.name());
+        names.push((name_of(node, site.id, own_name.as_deref().or(site.name.as_deref())), site.id));
+        listed.insert(site.id);
+    }
+    macula_proto::sort::by(&mut names, Ord::cmp);
+    {
+        let Monitor { schedule, by_name } = &mut *node.inner.sites.monitor.lock();
+        for (_, id) in std::mem::replace(by_name, names) {
+            if !listed.contains(&id) {
+                schedule.remove(id);
             }
-            name == first
-        });
-        statuses
-    }
-
-    /// Applies the state and health of all other nodes, and returns whether this one is cut off.
-    fn observe(&mut self, nodes: &[(NodeId, SiteState, SiteStatus)], now: Instant, grace: Duration) -> bool {
-        let before = std::mem::take(&mut self.nodes);
-        let has_vanished = |(id, state, _): &&(NodeId, SiteState, SiteStatus)| {
-            matches!(state, SiteState::Suspect | SiteState::Missing)
-                && before.get(id).is_none_or(|it| it.status != Some(SiteStatus::Offline))
-        };
-        let is_alone = nodes.iter().all(|(_, state, _)| *state != SiteState::Alive);
-        let is_isolated = is_alone && nodes.iter().filter(has_vanished).count() >= CUT_OFF_SITES_MIN;
-        let was_isolated = std::mem::replace(&mut self.is_isolated, is_isolated);
-        let mut is_cut_off = false;
-        for &(id, state, health) in nodes {
-            let mut watched = before.get(&id).copied().unwrap_or(Watched {
-                excused_at: now,
-                status: None,
-                answered_by: None,
-            });
-            if state == SiteState::Alive {
-                watched.excused_at = now;
-                watched.status = Some(health);
-            } else if was_isolated && !is_isolated {
-                // The sites return one by one.
-                watched.excused_at = now;
-            } else if now >= watched.excused_at + grace && watched.status != Some(SiteStatus::Offline) {
-                is_cut_off = is_isolated;
-                watched.status = if is_isolated { watched.status } else { Some(SiteStatus::Offline) };
-            }
-            watched.answered_by.take_if(|_| !state.is_present());
-            self.nodes.insert(id, watched);
         }
-        is_cut_off
+        for site in sites.iter().filter(|site| !site.state.is_present() && site.id != node.node_id()) {
+            let presence =
+                if site.state == SiteState::Missing { Presence::Missing } else { Presence::Departed };
+            schedule.observe(site.id, presence, Instant::now());
+        }
+    }
+    for member in node.inner.core.membership.members().iter() {
+        observe(node, member);
     }
 }
 
-fn health_of(site: &Site) -> SiteStatus {
-    match site.report.as_ref().map(|report| report.health) {
-        None | Some(SiteHealth::Healthy) => SiteStatus::Healthy,
-        Some(SiteHealth::Degraded) => SiteStatus::Degraded,
-        Some(SiteHealth::Unhealthy) => SiteStatus::Unhealthy,
+/// Does the work that is due, and returns the next deadline.
+fn advance(node: &Node, now: Instant) -> Option<Instant> {
+    let grace = node.operator().config().fleet.offline_after;
+    let schedule = &mut node.inner.sites.monitor.lock().schedule;
+    schedule.expire(now, grace, &|id| node.operator().is_silent(id));
+    while let Some(id) = schedule.next_query(now) {
+        tokio::spawn(boxed(node.closed().run_until_cancelled_owned(boxed(ask(node.clone(), id)))));
+    }
+    schedule.deadline(grace)
+}
+
+async fn ask(node: Node, id: NodeId) {
+    let keeper = &node.inner.sites;
+    // The roster takes only the answers of nodes that it knows.
+    if !keeper.roster().entries().contains_key(&id) {
+        sleep(2 * RELOAD_DELAY).await;
+    }
+    let outcome = query::ask(&node, id, &[], false).await;
+    let has_answered = !matches!(outcome, Err(SiteQueryError::NoAnswer | SiteQueryError::Busy));
+    keeper.monitor.lock().schedule.finish_query(id, has_answered, Instant::now());
+    keeper.monitor_changed.notify_one();
+}
+
+/// Schedules a query for each site that reports a change of its health.
+async fn follow_reports(weak: WeakNode) {
+    let mut delay = BACKOFF.min;
+    while let Some(node) = weak.upgrade() {
+        let keeper = node.inner.sites.clone();
+        let subscribed = node.subscribe(&reporting::health_pattern(&node)).await;
+        let events = node.inner.core.events.clone();
+        drop(node);
+        match subscribed {
+            Ok(mut reports) => {
+                if std::mem::replace(&mut delay, BACKOFF.min) > BACKOFF.min {
+                    // Reports may have been missed.
+                    let Monitor { schedule, by_name } = &mut *keeper.monitor.lock();
+                    by_name.iter().for_each(|(_, id)| schedule.outdate(*id));
+                    keeper.monitor_changed.notify_one();
+                }
+                while let Some(report) = reports.recv().await {
+                    keeper.monitor.lock().schedule.outdate(report.publisher);
+                    keeper.monitor_changed.notify_one();
+                }
+            }
+            Err(error) => {
+                macula_proto::report!(
+                    events,
+                    Warn,
+                    "site_reports_unavailable",
+                    "cannot subscribe to the health reports of the sites, so their statuses may be outdated",
+                    error = error,
+                );
+            }
+        }
+        sleep(delay).await;
+        delay = BACKOFF.after(delay);
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn name_of(node: &Node, id: NodeId, claimed: Option<&str>) -> String {
+    node.operator().mesh().scope_of(&id).or(claimed.map(String::from)).unwrap_or_else(|| id.short())
+}
 
-    /// Replays the number of live nodes out of four in each minute, with a grace period of two. Returns the numbers of
-    /// offline ones, or `!` while the monitor is cut off.
-    fn replay(alive: &[u8]) -> String {
-        let mut monitor = Monitor::default();
-        let mut now = Instant::now();
-        let step = |alive: &u8| {
-            now += Duration::from_mins(1);
-            let state = |n| if n < *alive { SiteState::Alive } else { SiteState::Missing };
-            let nodes = [0, 1, 2, 3].map(|n| (NodeId::from_bytes([n; 32]), state(n), SiteStatus::Healthy));
-            let is_cut_off = monitor.observe(&nodes, now, Duration::from_mins(2));
-            let offline = monitor.nodes.values().filter(|it| it.status == Some(SiteStatus::Offline)).count();
-            if is_cut_off { "!".into() } else { offline.to_string() }
-        };
-        alive.iter().map(step).collect()
+const fn status_of(health: SiteHealth) -> SiteStatus {
+    match health {
+        SiteHealth::Healthy => SiteStatus::Healthy,
+        SiteHealth::Degraded => SiteStatus::Degraded,
+        SiteHealth::Unhealthy => SiteStatus::Unhealthy,
     }
+}
 
-    #[test]
-    fn a_site_is_offline_after_the_grace_period() {
-        assert_eq!(replay(&[4, 3, 4, 3, 3, 2, 1, 0, 0, 4]), "0000112340");
-    }
-
-    #[test]
-    fn a_server_that_loses_all_sites_reports_itself_and_gives_them_time_to_return() {
-        assert_eq!(replay(&[4, 0, 0, 0, 1, 3, 3]), "00!!001");
+/// Returns the status of a site with two nodes, which is offline only if both are.
+fn combined(one: SiteStatus, other: SiteStatus) -> SiteStatus {
+    match one.max(other) {
+        SiteStatus::Offline => one.min(other).max(SiteStatus::Degraded),
+        worse => worse,
     }
 }

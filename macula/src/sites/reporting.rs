@@ -9,13 +9,15 @@ use macula_pubsub::{MissHandler, Payload};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::audited_config::ConfigDifference;
 use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
 /// The events that make up the audit trail.
-const AUDITED: [&str; 16] = [
+const AUDITED: [&str; 17] = [
     "board_decided",
     "config_changed",
+    "config_changed_locally",
     "config_rolled_back",
     "durable_changed",
     "fleet_applied",
@@ -46,7 +48,11 @@ impl Node {
         if self.operator().config().fleet.report {
             let audit = boxed(publish_audit_trail(self.downgrade(), self.operator().events()));
             let health = boxed(publish_health(self.downgrade()));
-            for task in [audit, health] {
+            let operator = self.operator();
+            let difference =
+                operator.data_dir().and_then(|it| ConfigDifference::find(it, &operator.config()));
+            let config = boxed(publish_config(self.downgrade(), difference));
+            for task in [audit, health, config] {
                 self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(task)));
             }
         }
@@ -60,7 +66,7 @@ pub(super) fn health_pattern(node: &Node) -> String {
 
 async fn publish_audit_trail(node: WeakNode, mut events: NodeEvents) {
     loop {
-        let mut entry = match events.recv().await {
+        let entry = match events.recv().await {
             Ok(event) if AUDITED.contains(&event.name) => {
                 let mut entry = json!({ "event": event.name, "fields": {} });
                 for (name, value) in &event.fields {
@@ -73,15 +79,28 @@ async fn publish_audit_trail(node: WeakNode, mut events: NodeEvents) {
             Err(_) => json!({ "event": "events_missed" }),
         };
         let Some(running) = node.upgrade() else { return };
-        entry["node"] = running.node_id().to_string().into();
-        let node = node.clone();
         // The log keeps few events, so the next one must not wait for the uplink.
-        tokio::spawn(boxed(running.closed().run_until_cancelled_owned(async move {
-            while let Err(error) = publish(&node, "audit", &entry).await {
-                tracing::debug!(%error, "could not publish an entry of the audit trail; retrying");
-                sleep(INTERVAL).await;
-            }
-        })));
+        tokio::spawn(boxed(
+            running.closed().run_until_cancelled_owned(boxed(publish_entry(node.clone(), entry))),
+        ));
+    }
+}
+
+/// Adds the values that have changed since the previous start to the audit trail.
+async fn publish_config(node: WeakNode, difference: Option<ConfigDifference>) {
+    let Some(difference) = difference else { return };
+    if !difference.changed.is_empty() {
+        publish_entry(node, json!({ "event": "config_changed_at_start", "fields": difference.changed }))
+            .await;
+    }
+    let _ = tokio::task::spawn_blocking(move || difference.record()).await;
+}
+
+async fn publish_entry(node: WeakNode, mut entry: Value) {
+    entry["node"] = node.upgrade().map(|node| node.node_id().to_string()).into();
+    while let Err(error) = publish(&node, "audit", &entry).await {
+        tracing::debug!(%error, "could not publish an entry of the audit trail; retrying");
+        sleep(INTERVAL).await;
     }
 }
 

@@ -4,6 +4,7 @@
 //! node has come or gone, so a flapping site causes no writes at the other sites.
 
 pub(crate) mod roster;
+pub(crate) mod schedule;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,6 +23,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use self::roster::{Occasion, Roster, Sighting, Unsaved};
+use self::schedule::Schedule;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
@@ -50,8 +52,18 @@ pub(crate) struct SiteKeeper {
     /// Wakes the task after a change from another source than the membership or the certificates.
     pub(crate) changed: Notify,
     pub(crate) queries: Semaphore,
-    /// The status of each site by its name, if `fleet.monitor` is set.
-    pub(crate) statuses: Mutex<Vec<(String, roster::SiteStatus)>>,
+    /// Locked before the roster.
+    pub(crate) monitor: Mutex<Monitor>,
+    /// Wakes the monitor's task when its deadlines may have changed.
+    pub(crate) monitor_changed: Notify,
+}
+
+/// The state of `fleet.monitor`.
+#[derive(Default)]
+pub(crate) struct Monitor {
+    pub(crate) schedule: Schedule,
+    /// All nodes, sorted by the names of their sites.
+    pub(crate) by_name: Vec<(String, NodeId)>,
 }
 
 impl SiteKeeper {
@@ -75,7 +87,8 @@ impl SiteKeeper {
             file,
             maps_port: config.node.port_mapping,
             changed: Notify::new(),
-            statuses: Mutex::default(),
+            monitor: Mutex::default(),
+            monitor_changed: Notify::new(),
             queries: Semaphore::new(QUERIES_MAX),
         };
         drop(keeper.updated());
