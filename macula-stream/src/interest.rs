@@ -20,6 +20,7 @@ mod matcher;
 mod namesakes;
 mod reconcile;
 pub(crate) mod registry;
+mod replacement;
 mod table;
 
 pub(crate) use self::adoption::adoption_versions;

@@ -1,9 +1,9 @@
 //! [`Durable`], the durable delivery service of one node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Release;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -16,7 +16,7 @@ use macula_pubsub::{DurableOptions, Group, Pattern, SubscribeOptions, WhenFull};
 use macula_transport::{PeerEvent, ResetCode, StreamRx as _, StreamTx as _, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::access::Authorizer;
@@ -100,6 +100,8 @@ pub(crate) struct Shared {
     pub(crate) has_claims: Notify,
     /// The time that remains of [`Durable::expect_forgotten_clients`].
     pub(crate) collection_secs: AtomicU64,
+    /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
+    pub(crate) assignment_awaited_since: OnceLock<Instant>,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
     pub(crate) peer_connected: Notify,
     pub(crate) metrics: DurableMetrics,
@@ -157,6 +159,7 @@ impl<T: Transport> Durable<T> {
             needs_forwarder: Notify::new(),
             has_claims: Notify::new(),
             collection_secs: AtomicU64::new(0),
+            assignment_awaited_since: OnceLock::new(),
             peer_connected: Notify::new(),
             metrics,
             events: Events::default(),
@@ -301,7 +304,7 @@ impl<T: Transport> Durable<T> {
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
     pub async fn set_proxy_patterns(&self, realm: &Realm, patterns: &[Pattern]) -> Result<(), DurableError> {
-        let patterns = self.shared.matcher.boundary.patterns(realm, patterns);
+        let patterns = self.shared.proxy_patterns(realm, patterns);
         self.define_proxy(realm, wire::DurableDefinition { patterns, ..self.shared.proxy_definition(realm) })
             .await
     }
@@ -311,6 +314,16 @@ impl<T: Transport> Durable<T> {
     /// others have claimed.
     pub fn claim_for_proxy(&self, realm: &Realm, patterns: &[Pattern], are_new: bool) {
         self.shared.claim(realm, GATEWAY_SUBSCRIPTION, patterns, are_new);
+    }
+
+    /// Waits until the subscriptions have the messages of all [claims](Self::claim_for_proxy), or the store is closed.
+    pub async fn claims_granted(&self) {
+        self.shared.claims_granted().await;
+    }
+
+    /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
+    pub fn is_replacement(&self, realm: &Realm) -> bool {
+        self.shared.is_replacement(realm)
     }
 
     /// Records that this node was restored from a backup. For the next hour with peers, it keeps all messages for its proxy,
@@ -566,11 +579,7 @@ impl<T: Transport> Durable<T> {
 
     /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.
     pub fn scope_claimants(&self) -> Vec<NodeId> {
-        let ledger = self.shared.store.ledger();
-        let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
-        let claims =
-            |it: &&Destination| !it.is_closed && self.shared.matcher.boundary.is_claimed_by(&it.definition);
-        destinations.filter(claims).filter_map(Destination::remote_owner).collect()
+        self.shared.scope_claimants()
     }
 
     /// Records that the node has joined its mesh, or has found that it is the first member.

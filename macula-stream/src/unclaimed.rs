@@ -6,6 +6,11 @@
 //!
 //! A proxy that has lost clients cannot tell for whom a message was stored, even if it matches. For a while, it therefore keeps
 //! those too. They count as claimed, and have [`Origin::is_shared`] set.
+//!
+//! A board that replaces another [collects](collect) in this way until the queue expires. After the first day, only a pattern
+//! that no client has used yet gets the messages, or a client that changes its identifier would repeat weeks of commands.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula_proto::{Name, Realm, wire};
 use macula_pubsub::{Pattern, Trie};
@@ -13,7 +18,7 @@ use tokio::time::{Duration, sleep};
 
 use crate::interest::find_subscription;
 use crate::message::Content;
-use crate::names::UNCLAIMED_PREFIX;
+use crate::names::{GATEWAY_SUBSCRIPTION, UNCLAIMED_PREFIX};
 use crate::service::Shared;
 use crate::store::{Claims, Destination, Entry, Ledger, Origin, Position, Reader, ReaderId};
 use crate::{DropReason, DurableError, OutboxPosition};
@@ -23,6 +28,9 @@ const GRACE_SECS: u64 = 24 * 60 * 60;
 
 /// Time with peers for which a restored proxy also keeps the messages that match.
 pub(crate) const COLLECTION_SECS: u64 = 60 * 60;
+
+/// Number of granted patterns beyond which a collecting queue records only those that have matched a message.
+const GRANTED_MAX: usize = 1_024;
 
 /// Target size of each read from the queue.
 const READ_BYTES: usize = 256 * 1024;
@@ -35,7 +43,7 @@ pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderI
     let Destination { definition, expiry_secs, .. } = &ledger.reader(subscription)?.destination;
     let name = format!("{UNCLAIMED_PREFIX}{}", definition.name);
     if let Some(queue) = find_subscription(ledger, realm, &name) {
-        ledger.set_idle(queue, 0);
+        postpone_expiry(ledger, queue);
         return Some(queue);
     }
     let destination = Destination {
@@ -53,14 +61,36 @@ pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderI
 /// Adds `messages` to the count of messages that the subscription has claimed from `queue`, and marks `patterns` as
 /// fully claimed.
 pub(crate) fn record_claim(ledger: &mut Ledger, queue: ReaderId, patterns: &[String], messages: u64) {
-    if messages > 0 {
-        ledger.set_idle(queue, 0);
+    let collection = ledger.reader(queue).and_then(Reader::collection);
+    if messages > 0 || collection.is_some_and(|claims| claims.granted.len() < GRANTED_MAX) {
+        postpone_expiry(ledger, queue);
         change_claims(ledger, queue, |claims| {
             claims.messages += messages;
             claims.granted.extend_from_slice(patterns);
             claims.granted.sort_unstable();
             claims.granted.dedup();
         });
+    }
+}
+
+/// Makes the proxy keep all its messages until their queue expires, and announce a replaced board's `patterns`.
+pub(crate) fn collect(ledger: &mut Ledger, realm: &Realm, proxy: ReaderId, patterns: Vec<String>) {
+    if let Some(queue) = queue_of(ledger, realm, proxy) {
+        change_claims(ledger, queue, |claims| claims.collected = patterns);
+        ledger.request_sync();
+    }
+}
+
+/// Returns the patterns for which the proxy [collects](collect).
+pub(crate) fn collected_patterns<'a>(ledger: &'a Ledger, realm: &Realm) -> &'a [String] {
+    let queue = find_subscription(ledger, realm, &format!("{UNCLAIMED_PREFIX}{GATEWAY_SUBSCRIPTION}"));
+    queue.and_then(|id| ledger.reader(id)?.collection()).map_or(&[], |claims| &claims.collected)
+}
+
+/// Restarts a queue's idle time, unless that measures the duration of a collection.
+fn postpone_expiry(ledger: &mut Ledger, queue: ReaderId) {
+    if ledger.reader(queue).and_then(Reader::collection).is_none() {
+        ledger.set_idle(queue, 0);
     }
 }
 
@@ -73,6 +103,11 @@ pub(crate) fn has_spare_room(ledger: &Ledger, queue: ReaderId) -> bool {
 }
 
 impl Reader {
+    /// Returns the claims of a queue that [collects](collect).
+    fn collection(&self) -> Option<&Claims> {
+        self.destination.claims.as_ref().filter(|claims| !claims.collected.is_empty())
+    }
+
     /// Returns the number of queued messages, without those that have been claimed.
     pub(crate) fn owed_messages(&self) -> u64 {
         let claimed = self.destination.claims.as_ref().map_or(0, |claims| claims.messages);
@@ -81,15 +116,38 @@ impl Reader {
 }
 
 impl Shared {
+    /// Returns whether the proxy also keeps the messages that match its patterns.
+    pub(crate) fn is_collecting(&self, ledger: &Ledger, realm: &Realm) -> bool {
+        self.collection_secs.load(Relaxed) > 0
+            || self.matcher.boundary.0.is_some() && !collected_patterns(ledger, realm).is_empty()
+    }
+
+    pub(crate) async fn claims_granted(&self) {
+        let is_requested =
+            |it: &Reader| it.destination.claims.as_ref().is_some_and(|it| !it.requested.is_empty());
+        // Each claim ends with a sync.
+        let _ = self
+            .store
+            .wait_for(|ledger| ledger.readers().all(|(_, it)| !is_requested(it)).then_some(()))
+            .await;
+    }
+
     /// Requests the unclaimed messages of the local subscription `name` that match `patterns`, if it has any. Patterns that
     /// `are_new` to their client also get the messages that others have claimed.
     pub(crate) fn claim(&self, realm: &Realm, name: &str, patterns: &[Pattern], are_new: bool) {
         let mut ledger = self.store.ledger();
         if let Some(queue) = find_subscription(&ledger, realm, &format!("{UNCLAIMED_PREFIX}{name}")) {
             let is_owed = ledger.reader(queue).is_some_and(|reader| reader.owed_messages() > 0);
+            let is_late = ledger
+                .reader(queue)
+                .is_some_and(|it| it.collection().is_some() && it.progress.idle_secs >= GRACE_SECS);
+            let mut patterns: Vec<String> = patterns.iter().map(Pattern::to_string).collect();
+            if !are_new && !is_owed {
+                return record_claim(&mut ledger, queue, &patterns, 0);
+            }
             change_claims(&mut ledger, queue, |Claims { requested, granted, .. }| {
-                let patterns = patterns.iter().map(Pattern::to_string);
-                requested.extend(patterns.filter(|it| are_new || (is_owed && !granted.contains(it))));
+                patterns.retain(|it| are_new && !is_late || !granted.contains(it));
+                requested.append(&mut patterns);
             });
             self.has_claims.notify_one();
         }
@@ -174,7 +232,7 @@ impl Shared {
         let is_due = |reader: &Reader| {
             let idle_secs = reader.progress.idle_secs.saturating_add(1);
             idle_secs >= reader.destination.expiry_secs
-                || (idle_secs >= GRACE_SECS && reader.owed_messages() == 0)
+                || (idle_secs >= GRACE_SECS && reader.owed_messages() == 0 && reader.collection().is_none())
         };
         let due = ledger.readers().filter(|(_, it)| it.destination.claims.is_some() && is_due(it));
         for (id, tail, lost) in Vec::from_iter(due.map(|(id, it)| (id, it.tail, it.owed_messages()))) {

@@ -1,7 +1,6 @@
 //! The subscriber's side: stores the entries of one stream, and acknowledges them once they are on disk.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -66,6 +65,9 @@ pub(crate) async fn receive(
     let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
     let opened_at = Instant::now();
     let has_room = async {
+        if receiver.is_proxy {
+            shared.await_assignment().await;
+        }
         shared.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
     };
@@ -318,7 +320,8 @@ impl<'a> Receiver<'a> {
         }
         let now = message_clock.stamp(&mut ledger);
         let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
-        let keeps_all = is_for_lost_proxy || (self.is_proxy && self.shared.collection_secs.load(Relaxed) > 0);
+        let keeps_all =
+            is_for_lost_proxy || (self.is_proxy && self.shared.is_collecting(&ledger, &self.realm));
         let mut unclaimed_queue = None;
         let mut claimed = 0;
         for (checked, entry) in checked {

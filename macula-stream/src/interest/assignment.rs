@@ -64,14 +64,19 @@ impl Shared {
     pub(crate) fn follow_assignments(&self) -> Option<Announcement> {
         let assigned = self.pending_assignments();
         // A site's new board has yet to meet most clients of the old one.
-        if self.matcher.boundary.0.is_some()
+        let mut announcement = None;
+        if let Some(scope) = &self.matcher.boundary.0
             && assigned.iter().any(|(_, _, name)| name.as_str() == GATEWAY_SUBSCRIPTION)
         {
             self.collection_secs.store(COLLECTION_SECS, Release);
+            announcement = self.start_collecting(scope.realm());
         }
         let ready = assigned.into_iter().filter(|(realm, _, name)| self.find_local(realm, name).is_some());
         // A move that is not possible yet, such as that of a running gateway's backlog, is tried again later.
-        ready.filter_map(|(realm, owner, name)| self.take_over(&realm, owner, &name).ok()?).last()
+        ready
+            .filter_map(|(realm, owner, name)| self.take_over(&realm, owner, &name).ok()?)
+            .last()
+            .or(announcement)
     }
 
     /// Returns whether this node is a site and `owner` cannot return. The backlog of its proxy is then moved instead of
@@ -82,7 +87,7 @@ impl Shared {
     }
 
     /// Returns the subscriptions that are assigned to this node and have not moved yet.
-    fn pending_assignments(&self) -> Vec<(Realm, NodeId, Name)> {
+    pub(super) fn pending_assignments(&self) -> Vec<(Realm, NodeId, Name)> {
         let table = self.table.lock();
         let me = node_key(self.me.as_bytes());
         let is_for_me = |directive: &DurableOrder| {

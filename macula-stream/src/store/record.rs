@@ -213,6 +213,9 @@ pub(crate) struct Claims {
     /// Number of those messages.
     #[prost(uint64, tag = "3")]
     pub(crate) messages: u64,
+    /// The patterns of a replaced board, for whose clients the queue collects all messages until it expires.
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) collected: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -1,0 +1,127 @@
+//! Lets a site's new board collect messages for the clients of the board that it replaces.
+//!
+//! The new board does not know those clients, and some may sleep for days. For as long as their messages would have waited
+//! for the old board, it therefore announces that board's patterns too, and keeps all messages [unclaimed](crate::unclaimed).
+
+use std::time::Duration;
+
+use macula_proto::{Access, Action, NodeId, Realm};
+use macula_pubsub::Pattern;
+use tokio::time::{Instant, sleep};
+
+use super::announcement::Announcement;
+use super::registry::find_subscription;
+use crate::names::GATEWAY_SUBSCRIPTION;
+use crate::service::Shared;
+use crate::store::{Destination, node_key};
+use crate::unclaimed;
+
+/// Maximum time for which publishers wait until a new board is assigned its predecessor's backlog. It may instead be a
+/// further gateway of its scope.
+const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Shared {
+    /// Starts collecting for the clients of the proxies that are assigned to this one. Returns the new announcement.
+    pub(super) fn start_collecting(&self, realm: &Realm) -> Option<Announcement> {
+        let patterns = self.predecessor_patterns(realm);
+        let mut ledger = self.store.ledger();
+        let proxy = find_subscription(&ledger, realm, GATEWAY_SUBSCRIPTION)?;
+        if unclaimed::collected_patterns(&ledger, realm) == patterns {
+            return None;
+        }
+        unclaimed::collect(&mut ledger, realm, proxy, patterns.clone());
+        let mut destination = ledger.reader(proxy)?.destination.clone();
+        drop(ledger);
+        add_patterns(&mut destination.definition.patterns, patterns);
+        // The proxy repeats its definition, and reports a failure then.
+        self.define(realm, destination).ok()?.1
+    }
+
+    /// Returns the patterns that the proxy announces for its own clients, and for those of its predecessors.
+    pub(crate) fn proxy_patterns(&self, realm: &Realm, wanted: &[Pattern]) -> Vec<String> {
+        let mut patterns = self.matcher.boundary.patterns(realm, wanted);
+        if self.matcher.boundary.0.is_some() {
+            add_patterns(&mut patterns, self.predecessor_patterns(realm));
+        }
+        patterns
+    }
+
+    /// Returns whether the proxy collects messages for a predecessor's clients, or may be about to.
+    pub(crate) fn is_replacement(&self, realm: &Realm) -> bool {
+        self.matcher.boundary.0.is_some()
+            && (self.may_have_predecessor()
+                || !unclaimed::collected_patterns(&self.store.ledger(), realm).is_empty())
+    }
+
+    /// Waits briefly until the proxy has adopted its predecessor's backlog, which publishers then send first.
+    pub(crate) async fn await_assignment(&self) {
+        while self.matcher.boundary.0.is_some()
+            && self.may_have_predecessor()
+            && self.assignment_awaited_since.get_or_init(Instant::now).elapsed() < ASSIGNMENT_TIMEOUT
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the scope has an absent proxy that this node has neither met nor succeeded.
+    fn may_have_predecessor(&self) -> bool {
+        let Some(scope) = &self.matcher.boundary.0 else { return false };
+        let has_succeeded = |owner: &NodeId| {
+            let table = self.table.lock();
+            let key = node_key(owner.as_bytes());
+            table
+                .get(&self.me)
+                .is_some_and(|own| own.list.orders.iter().any(|directive| directive.owner == key))
+        };
+        let mut claimants = self.scope_claimants().into_iter();
+        claimants.any(|id| !scope.has_met(&id) && !self.liveness.is_present(&id) && !has_succeeded(&id))
+    }
+
+    /// Returns the other nodes whose proxies announce this node's scope.
+    pub(crate) fn scope_claimants(&self) -> Vec<NodeId> {
+        let ledger = self.store.ledger();
+        let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
+        let claiming =
+            destinations.filter(|it| !it.is_closed && self.matcher.boundary.is_claimed_by(&it.definition));
+        claiming.filter_map(Destination::remote_owner).collect()
+    }
+
+    /// Returns the patterns of the proxy's predecessors, as far as the scope's lists and the policy allow them now.
+    fn predecessor_patterns(&self, realm: &Realm) -> Vec<String> {
+        let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
+        let assigned = self.pending_assignments();
+        let ledger = self.store.ledger();
+        let mut texts = unclaimed::collected_patterns(&ledger, realm).to_vec();
+        for (_, owner, name) in assigned.iter().filter(|(_, _, name)| name.as_str() == GATEWAY_SUBSCRIPTION) {
+            for (_, destination) in self.named(&ledger, realm, *owner, name).unwrap_or_default() {
+                texts.extend_from_slice(&destination.definition.patterns);
+            }
+        }
+        drop(ledger);
+        let mut wanted = Vec::new();
+        for text in texts {
+            if let Ok(pattern) = text.parse::<Pattern>()
+                && (scope.contains(realm, &text)
+                    || scope.mesh_patterns(&pattern).is_ok_and(|it| it.contains(&pattern)))
+            {
+                wanted.push(pattern);
+            }
+        }
+        let mut patterns = self.matcher.boundary.patterns(realm, &wanted);
+        patterns.retain(|pattern| {
+            let allows = |action| self.gate.check_further(Access { peer: self.me, realm, action }).is_ok();
+            allows(Action::Subscribe(pattern)) && allows(Action::SubscribeDurably(pattern))
+        });
+        patterns
+    }
+}
+
+fn add_patterns(patterns: &mut Vec<String>, further: Vec<String>) {
+    for pattern in further {
+        if !patterns.contains(&pattern) {
+            patterns.push(pattern);
+        }
+    }
+}
