@@ -783,6 +783,12 @@ schema! {
 
         /// Time for which a site must be silent before its topic says `offline`.
         offline_after: Duration = duration(secs(1), secs(30 * 86_400)), Some("2m"), Change::Live;
+
+        /// Whether the node publishes the wills of a missing site on exported and shared topics. Set it at the servers.
+        wills: bool = Kind::Flag, Some("false"), STARTUP;
+
+        /// Whether this node's captures store the sites' `$fleet` reports even if their patterns do not name that level.
+        capture_reports: bool = Kind::Flag, Some("true"), STARTUP;
     }
 }
 

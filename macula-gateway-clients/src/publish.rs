@@ -61,6 +61,15 @@ impl Outgoing {
         self
     }
 
+    /// Makes a QoS 0 message queue behind earlier ones in the outbox. A header preserves its QoS for subscribers.
+    pub fn through_outbox(mut self) -> Self {
+        if self.qos == QoS::AtMostOnce {
+            self.payload = self.payload.header(QOS_HEADER, "0");
+            self.qos = QoS::AtLeastOnce;
+        }
+        self
+    }
+
     /// Returns the verdict of the plugins that validate the topic, or `None` if there are none. They do not see
     /// messages that the policy forbids.
     pub fn validation(
@@ -92,9 +101,13 @@ pub struct Will {
 
 impl Will {
     /// Assigns a unique id, so that the will is delivered once even if several gateways publish it.
-    pub fn named(mut self) -> Self {
-        self.message.payload =
-            self.message.payload.id(&format!("{WILL_ID_PREFIX}{:x}", rand::random::<u128>()));
+    pub fn named(self) -> Self {
+        self.with_id(rand::random())
+    }
+
+    /// Like [`named`](Self::named), with an id that the publishers have agreed on.
+    pub fn with_id(mut self, id: u128) -> Self {
+        self.message.payload = self.message.payload.id(&format!("{WILL_ID_PREFIX}{id:x}"));
         self
     }
 
@@ -197,14 +210,26 @@ pub enum Ingress {
 }
 
 /// Publishes a message with a user's rights.
-pub async fn publish(
+pub fn publish(
     node: &Node,
     rights: &Rights,
     message: Outgoing,
     ingress: Ingress,
+) -> impl Future<Output = Result<Reached, PublishFailure>> {
+    publish_as(node, Some(rights), message, ingress)
+}
+
+/// Publishes a message with a user's rights, or else with those of the node.
+pub async fn publish_as(
+    node: &Node,
+    rights: Option<&Rights>,
+    message: Outgoing,
+    ingress: Ingress,
 ) -> Result<Reached, PublishFailure> {
     let Outgoing { topic, mut payload, retain, lifetime, qos, session, turn } = message;
-    rights.check(Right::Publish, topic.as_str())?;
+    if let Some(rights) = rights {
+        rights.check(Right::Publish, topic.as_str())?;
+    }
     if let Some(session) = session.and_then(|session| session.upgrade()) {
         session.publishes(&topic, &payload.bytes);
     }

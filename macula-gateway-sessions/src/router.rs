@@ -207,7 +207,8 @@ impl Router {
         let mut cursors = self.cursors.lock();
         let is_next = cursors.is_next(&message.publisher, position)
             && congested(&audience, message).is_none()
-            && !self.may_have_aged(message);
+            && !self.may_have_aged(message)
+            && !self.may_overtake_backlog(position);
         if is_next {
             // This node's own messages are chained by sequence number.
             let copy =
@@ -220,6 +221,11 @@ impl Router {
             Some(self.position(message, position, is_next)),
             audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
         );
+    }
+
+    /// Returns whether a message is its publisher's first for this board, which may have to follow those for a replaced one.
+    fn may_overtake_backlog(&self, position: OutboxPosition) -> bool {
+        position.copy == DurableCopy::Queued(1) && self.node.operator().proxy().is_replacement()
     }
 
     /// Returns whether an expiring message may have been held up in transit, which only its durable copy measures. A wrong

@@ -14,7 +14,9 @@
 //!     │                       restore.rs        sessions from an earlier run
 //!     │                       revocation.rs     changes of users and of the policy
 //!     ├ Lookups               lookups.rs        retained values for new subscriptions
+//!     │                       claims.rs         a replaced board's messages for new subscriptions
 //!     ├ Wills                 wills.rs          wills that are being published
+//!     │                       site_wills.rs     wills that a server publishes for a missing site
 //!     ├ CleanStarts           clean_starts.rs   sessions that other gateways must not revive
 //!     ├ Inbox                 inbox.rs          the durable subscription; cover.rs merges its patterns
 //!     └ Host                  host.rs           the sessions by name, which the other parts use too
@@ -54,6 +56,7 @@
 mod activity;
 mod adoption;
 mod attached;
+mod claims;
 mod clean_starts;
 mod comparison;
 mod cover;
@@ -81,6 +84,7 @@ mod roles;
 mod sequences;
 mod sessions;
 mod shared;
+mod site_wills;
 mod spill;
 mod start;
 mod state;

@@ -116,6 +116,7 @@ impl GatewayHooks for GatewayControl {
         let of_limits = of_limits
             .chain(hub.sessions.inbox().warnings())
             .chain(hub.sessions.backlog_warnings())
+            .chain(hub.sessions.wills().warning())
             .chain(hub.sessions.host().storage_warning());
         let mut troubles: Vec<_> =
             ports.troubles().into_iter().chain(of_users).chain(always).chain(of_limits).collect();

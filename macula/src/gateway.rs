@@ -23,6 +23,10 @@ use crate::BoxFuture;
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
+/// The procedure through which the gateways of a scope deposit wills at a server with `fleet.wills`. Like
+/// [`SESSIONS_PROCEDURE`], it needs no right in the policy.
+pub const WILLS_PROCEDURE: &str = "-_24gateway.wills";
+
 /// The prefix of all procedures that gateways and plugin hosts use among themselves.
 /// Clients, links and plugins cannot call or serve them.
 pub const INTERNAL_PROCEDURE_PREFIX: &str = "-_24gateway.";

@@ -122,6 +122,13 @@ impl Attached {
             .get(&subscription.place())
             .is_none_or(|it| !it.subscription.is_durable());
         let start = self.subscribed(subscription.clone(), interest)?;
+        let may_claim = subscription.is_durable()
+            && self.session.is_persistent()
+            && !self.session.state.lock().has_started_clean;
+        let claims_first = may_claim && is_new && self.sessions.node().operator().proxy().is_replacement();
+        if claims_first {
+            self.sessions.lookups().claim_in_order(&self.session, &subscription.pattern);
+        }
         let retained = async {
             if let Some(start) = start {
                 // On timeout, the lookup continues in the background.
@@ -136,7 +143,7 @@ impl Attached {
         let durable = async {
             if subscription.is_durable() && self.session.is_persistent() {
                 self.sessions.inbox().include(std::slice::from_ref(&subscription.pattern)).await;
-                if !self.session.state.lock().has_started_clean {
+                if may_claim && !claims_first {
                     let patterns = self.sessions.router().namespace.mesh_patterns(&subscription.pattern);
                     self.sessions.node().operator().proxy().claim(&patterns.unwrap_or_default(), is_new);
                 }
@@ -418,6 +425,7 @@ impl Attached {
     pub fn drop_will(&self) {
         if let Some(mut state) = self.state() {
             state.will = None;
+            self.sessions.wills().changed.notify_one();
             state.changed();
         }
     }

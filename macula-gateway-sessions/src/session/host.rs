@@ -14,6 +14,7 @@ use macula_gateway_clients::quota::{Exceeded, Quotas};
 use macula_gateway_clients::state_usage::{OVERHEAD_BYTES, StateReservation, StateUsage};
 use macula_gateway_clients::users::{Access, Rights};
 use macula_mqtt::QoS;
+use macula_proto::erase::{BoxFuture, boxed};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -107,6 +108,11 @@ impl Host {
 
     pub fn runtime(&self) -> &Handle {
         &self.runtime
+    }
+
+    /// Runs a task on the gateway's runtime until the node stops.
+    pub(super) fn spawn_until_closed(&self, task: BoxFuture<'static, ()>) {
+        self.runtime.spawn(boxed(self.node.closed().run_until_cancelled_owned(task)));
     }
 
     pub(super) fn len(&self) -> usize {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::pubsub::Pattern;
+use macula::pubsub::durable::OutboxPosition;
 use macula::{Message, Name};
 use tokio::time::Instant;
 
@@ -40,6 +41,8 @@ struct Start {
     pattern: Pattern,
     /// Set once the lookup holds no more messages: the topics of those that have passed it.
     overtaken: Option<BTreeSet<Name>>,
+    /// Whether it waits for [claimed](super::claims) messages instead of retained values.
+    is_claim: bool,
 }
 
 #[derive(Debug)]
@@ -79,8 +82,21 @@ impl Starts {
     pub(super) fn begin(&mut self, pattern: Pattern) -> StartId {
         self.last += 1;
         let id = StartId(self.last);
-        self.begun.push(Start { id, pattern, overtaken: None });
+        self.begun.push(Start { id, pattern, overtaken: None, is_claim: false });
         id
+    }
+
+    /// Like [`begin`](Self::begin), for a wait during which claimed messages have to pass.
+    pub(super) fn begin_claim(&mut self, pattern: Pattern) -> StartId {
+        let id = self.begin(pattern);
+        self.begun.last_mut().expect("it has just begun").is_claim = true;
+        id
+    }
+
+    /// Returns whether `message` is a claimed one, for which the held messages wait.
+    pub(super) fn awaits(&self, message: &Message) -> bool {
+        self.begun.iter().any(|start| start.is_claim)
+            && OutboxPosition::adoption_of(message) == OutboxPosition::CLAIMED
     }
 
     /// Returns whether any lookup is in progress.

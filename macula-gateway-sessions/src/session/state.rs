@@ -455,7 +455,7 @@ impl SessionState {
             return self.take(incoming, &observed);
         }
         let keeps_order = self.starts.held() > 0 && incoming.qos > QoS::AtMostOnce;
-        if !keeps_order && !self.starts.holds(&message.topic) {
+        if !keeps_order && !self.starts.holds(&message.topic) || self.starts.awaits(message) {
             self.enqueue(incoming, message);
         } else if self.can_hold() {
             self.starts.hold(Held { incoming, message: message.clone() }, keeps_order);

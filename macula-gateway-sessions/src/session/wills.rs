@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -10,13 +11,11 @@ use macula::plugin::Rejection;
 use macula::pubsub::Turn;
 use macula::pubsub::durable::{DropReason, DurableError, LossJournal};
 use macula_gateway_clients::hash::hash;
-use macula_gateway_clients::message::QOS_HEADER;
 use macula_gateway_clients::publish::{Outgoing, PublishFailure, Reached, Will};
 use macula_gateway_clients::users::Rights;
-use macula_mqtt::QoS;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -29,7 +28,7 @@ use crate::delivery::SessionName;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The name under which lost wills are listed.
-const LOSS_NAME: &str = "wills";
+pub(super) const LOSS_NAME: &str = "wills";
 
 /// Limits the number of wills that wait for another attempt.
 static RETRIES: Semaphore = Semaphore::const_new(1_024);
@@ -50,6 +49,10 @@ pub struct Wills {
     /// Cancelled when the session's latest will is published.
     latest: Mutex<HashMap<SessionName, CancellationToken>>,
     registrations: Mutex<Registrations>,
+    /// Signalled when a session may have gained or lost its will.
+    pub(super) changed: Notify,
+    /// Number of wills that exceed the limits of a [deposit](super::site_wills).
+    undeposited: AtomicUsize,
 }
 
 /// The latest connection that set each retained will, by [`key`]. The older generation is dropped to make room.
@@ -67,11 +70,32 @@ struct Registration {
 
 impl Wills {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Self { host, tasks: TaskTracker::new(), latest: Mutex::default(), registrations: Mutex::default() }
+        Self {
+            host,
+            tasks: TaskTracker::new(),
+            latest: Mutex::default(),
+            registrations: Mutex::default(),
+            changed: Notify::new(),
+            undeposited: AtomicUsize::new(0),
+        }
+    }
+
+    pub(super) fn set_undeposited(&self, wills: usize) {
+        self.undeposited.store(wills, Relaxed);
+    }
+
+    /// Returns a message and a fix if the server has no room for some of this site's wills.
+    pub fn warning(&self) -> Option<(String, String)> {
+        let wills = Some(self.undeposited.load(Relaxed)).filter(|wills| *wills > 0)?;
+        let message = format!(
+            "the server has no room for {wills} of the wills that it should publish if this site fails"
+        );
+        Some((message, "export fewer or smaller wills, or move clients to another gateway".into()))
     }
 
     /// Records the retained will of a client that has connected to this gateway or another one.
     pub(super) fn register(&self, state: &SessionState) {
+        self.changed.notify_one();
         let Some(will) = state.will.as_ref().filter(|will| will.message.retain) else { return };
         let registration = Registration { session: state.name.digest(), at: Instant::now() };
         let mut registrations = self.registrations.lock();
@@ -97,6 +121,7 @@ impl Wills {
 
     /// Publishes a will after the client's earlier messages, and before those of its next connection.
     pub(super) fn publish_will(self: &Arc<Self>, will: Will, state: &mut SessionState) {
+        self.changed.notify_one();
         if self.is_superseded(&will, &state.name) {
             let user = state.permissions.rights.user();
             tracing::info!(%user, "discarded a will, because a newer connection has set the same one");
@@ -106,11 +131,8 @@ impl Wills {
         }
         let mut message = will.message.starting_now();
         message.turn = self.host.turn(state, &message.topic);
-        if message.qos == QoS::AtMostOnce && !self.host.replication().has_older() {
-            // Publish with acknowledgement, so that the will queues behind the client's earlier messages in
-            // the outbox. The header preserves QoS 0 for subscribers.
-            message.payload = message.payload.header(QOS_HEADER, "0");
-            message.qos = QoS::AtLeastOnce;
+        if !self.host.replication().has_older() {
+            message = message.through_outbox();
         }
         let rights = state.permissions.rights.clone();
         let name = state.name.clone();

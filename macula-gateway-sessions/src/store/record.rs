@@ -126,7 +126,7 @@ pub struct SavedSubscription {
 /// Stored form of a client's will.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedWill {
-    topic: String,
+    pub(crate) topic: String,
     /// Base64-encoded payload.
     payload: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -136,10 +136,10 @@ pub struct SavedWill {
     headers: Vec<(String, String)>,
     #[serde(rename = "quality")]
     qos: u8,
-    retain: bool,
+    pub(crate) retain: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lifetime_secs: Option<u64>,
-    delay_secs: u64,
+    pub(crate) delay_secs: u64,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -234,6 +234,12 @@ impl SavedWill {
             lifetime_secs: lifetime.map(|lifetime| lifetime.as_secs().max(1)),
             delay_secs: will.delay.as_secs(),
         }
+    }
+
+    /// Removes the message id, which differs for each connection.
+    pub(crate) fn without_id(mut self) -> Self {
+        self.headers.retain(|(name, _)| name != macula::pubsub::MESSAGE_ID);
+        self
     }
 
     /// Parses the will. Returns `None` if it is invalid.

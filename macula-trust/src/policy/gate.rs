@@ -49,8 +49,8 @@ pub struct NodeGate {
     consent: Mutex<Option<Consent>>,
     /// The embedding application's gate.
     application: Arc<dyn Gate>,
-    /// A procedure that every member of a realm may call and register, regardless of the policy.
-    exempt_procedure: Option<&'static str>,
+    /// The procedures that every member of a realm may call and register, regardless of the policy.
+    exempt_procedures: [Option<&'static str>; 2],
     pub(crate) sealer: RealmSealer,
     denials: DenialLog,
     /// Number of denied requests from other nodes, by the stage that denied them.
@@ -119,7 +119,7 @@ impl NodeGate {
             generation: AtomicU64::new(0),
             consent: Mutex::default(),
             application,
-            exempt_procedure: None,
+            exempt_procedures: [None; 2],
             sealer: RealmSealer::default(),
             denials: DenialLog::of(events),
             decided: Family::default(),
@@ -129,7 +129,14 @@ impl NodeGate {
     /// Exempts a procedure from the policy, so that every member of a realm may call and register it.
     #[must_use]
     pub const fn exempt_procedure(mut self, name: &'static str) -> Self {
-        self.exempt_procedure = Some(name);
+        self.exempt_procedures[0] = Some(name);
+        self
+    }
+
+    /// Like [`exempt_procedure`](Self::exempt_procedure), for two procedures.
+    #[must_use]
+    pub const fn exempt_procedures(mut self, first: &'static str, second: &'static str) -> Self {
+        self.exempt_procedures = [Some(first), Some(second)];
         self
     }
 
@@ -395,7 +402,7 @@ impl Gate for NodeGate {
         self.decide(
             access.peer,
             access.realm,
-            Query::of(access.action, self.exempt_procedure),
+            Query::of(access.action, &self.exempt_procedures),
             &access.action,
         )?;
         self.application.check(access)
@@ -410,7 +417,7 @@ impl Gate for NodeGate {
         self.decide(
             access.peer,
             access.realm,
-            Query::of(access.action, self.exempt_procedure),
+            Query::of(access.action, &self.exempt_procedures),
             &access.action,
         )?;
         self.application.check_further(access)
@@ -425,7 +432,7 @@ impl Gate for NodeGate {
                     .check(Access { action: Action::SubscribeDurably(pattern), ..access })
                     .is_ok();
         }
-        let (principal, right, pattern) = match Query::of(access.action, None) {
+        let (principal, right, pattern) = match Query::of(access.action, &[]) {
             Query::Name(right, pattern) => (Principal::Node(access.peer), right, pattern),
             Query::SubscribeAs { user, pattern } => (Principal::User(user.into()), Right::Subscribe, pattern),
             _ => return false,
@@ -497,13 +504,13 @@ impl DeniedBy {
 }
 
 impl<'a> Query<'a> {
-    fn of(action: Action<'a>, exempt_procedure: Option<&str>) -> Self {
+    fn of(action: Action<'a>, exempt_procedures: &[Option<&str>]) -> Self {
         match action {
             Action::Publish(topic) => Self::Name(Right::Publish, topic.as_str()),
             Action::Subscribe(pattern) => Self::Name(Right::Subscribe, pattern),
             Action::SubscribeDurably(pattern) => Self::Name(Right::Durable, pattern),
             Action::Call(procedure) | Action::Register(procedure)
-                if Some(procedure.as_str()) == exempt_procedure =>
+                if exempt_procedures.contains(&Some(procedure.as_str())) =>
             {
                 Self::Enter
             }

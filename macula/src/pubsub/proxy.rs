@@ -14,13 +14,16 @@ use macula_rpc::{Handler, RegisterOptions, Registration};
 pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
-use crate::gateway::SESSIONS_PROCEDURE;
+use crate::gateway::{SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::wiring::scope::ScopeTag;
-use crate::node::wiring::tags::{GATEWAY_TAG, set_reserved};
-use crate::{Answer, Error, Node, Operator, Publish};
+use crate::node::wiring::tags::{GATEWAY_TAG, WILLS_TAG, set_reserved};
+use crate::{Answer, BoxFuture, Call, Error, HandlerError, Node, Operator, Publish, Reply};
 
 /// Timeout for looking up a topic's subscribers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The handler of [`WILLS_PROCEDURE`].
+pub type WillsHandler = Box<dyn Fn(Call) -> BoxFuture<'static, Result<Reply, HandlerError>> + Send + Sync>;
 
 /// A node in its role as a proxy. Its methods use the node's first realm.
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +118,45 @@ impl Proxy<'_> {
         )?)
     }
 
+    /// Serves [`WILLS_PROCEDURE`]. A node without a scope also tells all members that it keeps the wills of sites.
+    ///
+    /// # Errors
+    /// Fails if the procedure cannot be registered.
+    pub fn serve_wills(self, handler: WillsHandler) -> Result<Registration, Error> {
+        let core = &self.node.inner.core;
+        let name = WILLS_PROCEDURE.parse::<Name>()?;
+        let registration =
+            core.rpc.register_unlisted(self.node.realm(), name, RegisterOptions::default(), handler)?;
+        if core.scope.is_none() {
+            set_reserved(core, WILLS_TAG, Some(self.realm_tag()));
+        }
+        Ok(registration)
+    }
+
+    /// Returns the live members that [keep the wills of sites](Self::serve_wills), with the identifiers of their processes.
+    ///
+    /// Any member can claim that, so this leaves out sites, and members that the policy does not make operators.
+    pub fn will_keepers(self) -> BTreeMap<NodeId, u64> {
+        let inner = &self.node.inner;
+        let realm = &self.node.realm();
+        let tag = self.realm_tag();
+        let mut keepers = BTreeMap::new();
+        for member in inner.core.membership.members().iter() {
+            let peer = member.id();
+            if member.tags.get(WILLS_TAG) == Some(&tag)
+                && self.node.operator().mesh().scope_of(&peer).is_none()
+                && inner
+                    .authorization
+                    .gate
+                    .check_further(Access { peer, realm, action: Action::Operate })
+                    .is_ok()
+            {
+                keepers.insert(peer, member.instance);
+            }
+        }
+        keepers
+    }
+
     /// Returns the live members that only [keep a registry](Self::serve_registry).
     pub fn registries(self) -> BTreeSet<NodeId> {
         self.claims(&self.registry_tag())
@@ -199,6 +241,16 @@ impl Proxy<'_> {
     /// this node may have lost. Patterns that `are_new` to the client also get those that others have claimed.
     pub fn claim(self, patterns: &[Pattern], are_new: bool) {
         self.node.inner.core.durable.claim_for_proxy(&self.node.realm(), patterns, are_new);
+    }
+
+    /// Waits until the proxy's subscription has the messages of all [claims](Self::claim).
+    pub async fn claims_granted(self) {
+        self.node.inner.core.durable.claims_granted().await;
+    }
+
+    /// Returns whether this node collects messages for the clients of a board that it replaces, or may be about to.
+    pub fn is_replacement(self) -> bool {
+        self.node.inner.core.durable.is_replacement(&self.node.realm())
     }
 
     /// Announces the queue groups in which the proxy has a persistent member. Publishers store each acknowledged

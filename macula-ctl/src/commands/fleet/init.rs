@@ -24,11 +24,13 @@ const POLICY_FILE: &str = "policy.toml";
 const SITE_FILE: &str = "site.toml";
 
 /// The values that a server gets unless it has others.
-const SETTINGS: [(&str, &str); 5] = [
+const SETTINGS: [(&str, &str); 7] = [
     ("admin.remote", "change"),
     ("admin.site_metrics", "true"),
+    ("fleet.capture_reports", "false"),
     ("fleet.monitor", "true"),
     ("fleet.report", "true"),
+    ("fleet.wills", "true"),
     ("security.policy_from_mesh", "true"),
 ];
 

@@ -15,6 +15,7 @@ use macula_platform::objects::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
 use macula_platform::{CapturedMessage, CoordinationError, LogName, Nonce, Refusal};
 use macula_proto::erase::boxed;
 use macula_proto::sort::CollectTree as _;
+use macula_proto::spelling::canonical;
 use macula_proto::{Name, NodeId, Realm};
 use macula_pubsub::{Message, Pattern, SubscribeOptions};
 use macula_stream::{
@@ -25,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::Error;
+use crate::{Config, Error};
 
 /// Time for which a batch waits for more messages.
 const LINGER: Duration = Duration::from_millis(2);
@@ -41,12 +42,17 @@ const SHARE_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of captured bytes after which the shares are reviewed too.
 const SHARE_REVIEW_BYTES: usize = 512 * 1024;
 
+/// The topic level of the sites' reports, which is `$fleet` in MQTT.
+const REPORTS_LEVEL: &str = "-_24fleet";
+
 /// The captures of one node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Captures {
     durable: Durable<AnyTransport>,
     groups: Coordination,
     transport: AnyTransport,
+    /// The pattern of the sites' reports, unless `fleet.capture_reports` is set.
+    reports: Option<Pattern>,
     table: Arc<Mutex<Table>>,
     /// Held while a capture is started or ended.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -87,14 +93,28 @@ enum Ending {
 impl Captures {
     /// Finds the node's captures. Must be called before the node can receive messages, so that each floor
     /// reflects what was on the disk. A floor stays pinned across restarts until the group has received it.
-    pub(crate) fn new(durable: Durable<AnyTransport>, groups: Coordination, transport: AnyTransport) -> Self {
+    pub(crate) fn new(
+        durable: Durable<AnyTransport>,
+        groups: Coordination,
+        transport: AnyTransport,
+        config: &Config,
+    ) -> Self {
         let sources = durable.backlogs().into_iter().filter_map(|backlog| {
             let target = Target::of(&backlog)?;
             let floor = durable.pin_sequence(&target.realm, &target.subscription().ok()?)?;
             Some((target, Source::new(floor)))
         });
         let table = Table { sources: sources.collect_tree(), ..Table::default() };
-        Self { durable, groups, transport, table: Arc::new(Mutex::new(table)), changing: Arc::default() }
+        let reports = format!("{}.*.{REPORTS_LEVEL}.#", canonical(&config.scope.prefix));
+        let reports = reports.parse().ok().filter(|_| !config.fleet.capture_reports);
+        Self {
+            durable,
+            groups,
+            transport,
+            reports,
+            table: Arc::new(Mutex::new(table)),
+            changing: Arc::default(),
+        }
     }
 
     /// Runs the captures until the future is dropped.
@@ -286,6 +306,7 @@ impl Captures {
         let name = target.subscription()?;
         let pattern = self.backlog(target).and_then(|backlog| backlog.patterns.into_iter().next());
         let pattern = pattern.ok_or_else(|| DurableError::NotFound(name.to_string()))?.parse::<Pattern>()?;
+        let skipped = self.reports.as_ref().filter(|_| !pattern.as_str().contains(REPORTS_LEVEL));
         let opening = source.is_opening.then(|| pattern.to_string());
         let mut subscription = self.subscribe(target, pattern).await?;
         log.open_capture(source.nonce, source.floor, opening).await?;
@@ -299,7 +320,7 @@ impl Captures {
         let mut missed = 0;
         let mut unreviewed_bytes = 0;
         loop {
-            let batch = Batch::receive(&self.durable, &mut subscription, log, &mut missed).await?;
+            let batch = Batch::receive(&self.durable, &mut subscription, log, skipped, &mut missed).await?;
             unreviewed_bytes += batch.entries.iter().map(Bytes::len).sum::<usize>();
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
             for mut message in batch.messages {
@@ -387,6 +408,7 @@ impl Batch {
         durable: &Durable<AnyTransport>,
         subscription: &mut DurableSubscription,
         log: &Log,
+        skipped: Option<&Pattern>,
         missed: &mut u64,
     ) -> Result<Self, DurableError> {
         let mut batch = Self::default();
@@ -406,6 +428,10 @@ impl Batch {
                     continue;
                 }
             };
+            if skipped.is_some_and(|pattern| pattern.matches(&message.topic)) {
+                message.acknowledge();
+                continue;
+            }
             let entry = to_entry(&message);
             if entry.len() > APPEND_BYTES_MAX {
                 log.report_uncaptured(1, "the message is larger than the largest log entry");

@@ -95,7 +95,7 @@ impl Groups {
         let emulates_first_release = start_options.emulates_first_release;
         let founded_early =
             if settings.founders_expected > 0 { config.node.realms.clone() } else { Vec::new() };
-        let captures = Captures::new(core.durable.clone(), layer.clone(), core.transport.clone());
+        let captures = Captures::new(core.durable.clone(), layer.clone(), core.transport.clone(), config);
         Ok(Self {
             layer,
             state,

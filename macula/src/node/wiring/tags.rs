@@ -27,6 +27,9 @@ pub(crate) const STANDBY_TAG: &str = "@standby";
 /// The reserved tag that identifies the realm of the node's gateway. It is empty on other nodes.
 pub(crate) const GATEWAY_TAG: &str = "@gw";
 
+/// The reserved tag that identifies the realm in which a server keeps the wills of sites.
+pub(crate) const WILLS_TAG: &str = "@wills";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(
     core: &Core,
@@ -59,6 +62,7 @@ pub(crate) fn apply(
         (POLICY_TAG, policy),
         (STANDBY_TAG, standby),
         (VERSION_TAG, version),
+        (WILLS_TAG, current.get(WILLS_TAG).cloned()),
     ];
     for (name, value) in reserved {
         value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
