@@ -6,6 +6,7 @@
 mod architecture;
 mod cycles;
 mod exhaustive;
+mod facade;
 mod layers;
 mod lines;
 pub(crate) mod metadata;
@@ -45,11 +46,13 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
         .inspect_err(|problem| println!("tidy: skipping the rule for new structs: {problem}"));
     let mut findings = Vec::new();
     let mut imports = cycles::Imports::default();
+    let mut methods = facade::MethodCounts::default();
     for path in &files {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
         if !generated(&text) {
             imports.add(path, &text);
+            methods.add(path, &text);
             findings.extend(lines::check(path, &text));
             findings.extend(released.iter().flat_map(|released| exhaustive::check(path, &text, released)));
         }
@@ -57,6 +60,7 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     let page = std::fs::read_to_string(root.join(architecture::PAGE)).ok();
     let tolerated = std::fs::read_to_string(root.join(cycles::TOLERATED)).unwrap_or_default();
     findings.extend(imports.check(&tolerated));
+    findings.extend(methods.check());
     findings.extend(layers::check(&packages));
     findings.extend(architecture::check(page.as_deref(), &packages));
     findings.extend(slim::check(&slim::tree(root)?));
