@@ -6,6 +6,9 @@
 //!  ├── node.key               the private key, which determines the node's id
 //!  ├── node.key.stamp         records that file's identity, so that a copy is detected
 //!  ├── node.name              the name of the last run, for a backup of the stopped node
+//!  ├── release                the version of the last run, and the format of the directory
+//!  ├── upgrade.trial          marks that this version has yet to confirm its upgrade
+//!  ├── upgrade.hold           created by the operator, to postpone that confirmation
 //!  ├── restored.json          the backup from which the node was restored, and whether it has resumed
 //!  ├── peers.json             peers saved for the next run
 //!  ├── members                the saved member list, in a mesh with private sites
@@ -56,6 +59,9 @@
 
 mod reset;
 mod transient;
+pub mod upgrade;
+#[cfg(test)]
+mod upgrade_test;
 
 use std::ffi::OsString;
 use std::fs::{File, TryLockError};
@@ -132,6 +138,19 @@ pub enum DataDirError {
         path: PathBuf,
         /// The length of the path in bytes.
         bytes: usize,
+    },
+    /// A newer release has converted the directory to a format that this one cannot read.
+    #[error(
+        "{} holds data of the newer release {version}, which {} cannot read, and was left unchanged: install {version} \
+         again, or restore an earlier backup into another directory",
+        path.display(),
+        upgrade::VERSION
+    )]
+    Newer {
+        /// The data directory.
+        path: PathBuf,
+        /// The version of that release.
+        version: String,
     },
 }
 
@@ -265,9 +284,13 @@ impl DataDir {
     /// Locks the directory, first creating it with owner-only access if necessary.
     ///
     /// # Errors
-    /// [`DataDirError::InUse`] if another node holds the lock, or [`DataDirError::Io`] on an I/O error.
+    /// [`DataDirError::InUse`] if another node holds the lock, [`DataDirError::Newer`] if the data needs a newer
+    /// release, or [`DataDirError::Io`] on an I/O error.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, DataDirError> {
         let path = path.into();
+        if let Some(version) = upgrade::newer_release(&path) {
+            return Err(DataDirError::Newer { path, version });
+        }
         create_adopted(&path).map_err(|cause| failed(&path, cause))?;
         let lock = lock(&path)?;
         transient::clean_up(&path).map_err(|cause| failed(&path, cause))?;

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use macula::Node;
 use macula::config::{ConfigEdit, Origin};
+use macula::data_dir::upgrade;
 use serde::{Deserialize, Serialize};
 
 use crate::answer::{Document, json};
@@ -50,6 +51,13 @@ pub(crate) async fn apply(
     let mut record = Record::load(node);
     if assignment.version < record.version {
         return Err(Failure::new(ErrorCode::Conflict, "it has a newer version of the file than this server"));
+    }
+    // Release 0.3.0 would lock out a user with two hashes. The server repeats a refused assignment.
+    if assignment.users.values().any(|hashes| hashes.contains(' '))
+        && node.operator().data_dir().is_some_and(upgrade::is_held)
+    {
+        let problem = "a second password has to wait until its upgrade is confirmed";
+        return Err(Failure::new(ErrorCode::Conflict, problem));
     }
     let has_new_settings =
         record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;

@@ -146,7 +146,7 @@ pub mod data_dir {
     #[allow(deprecated)]
     pub use macula_config::data_dir::Places;
     pub use macula_config::data_dir::{
-        BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private,
+        BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private, upgrade,
     };
     pub use macula_transport::file;
 }

@@ -4,6 +4,7 @@
 //!  surface    commands, options, configuration keys, routes, metric names, data on disk: the tests called `released`
 //!  commands   a release's `macula_ctl` runs its commands against a current node
 //!  upgrade    three nodes of a release are replaced one by one while applications, MQTT clients and links use them
+//!  rollback   a site goes back to the latest release and is upgraded again, under traffic
 //!  clients    the tests of a release's client libraries run against the current gateway and the current libraries
 //!  api        `cargo semver-checks` compares the Rust libraries with those of a release
 //! ```
@@ -15,6 +16,7 @@ mod devices;
 mod inline;
 mod ledger;
 mod links;
+mod rollback;
 mod shadowing;
 mod upgrade;
 
@@ -105,6 +107,8 @@ enum Part {
     Commands,
     /// Rolling upgrade of a mesh
     Upgrade,
+    /// Rollback of a site to the latest release
+    Rollback,
     /// The JavaScript and Python clients
     Clients,
     /// The Rust libraries' public items
@@ -128,6 +132,9 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         }
         if wanted(Part::Upgrade) {
             upgrade::run(release, &released()?, &binary()?).map_err(in_release)?;
+        }
+        if wanted(Part::Rollback) && release.commit == LATEST_RELEASE {
+            rollback::run(&released()?, &binary()?).map_err(in_release)?;
         }
         if wanted(Part::Clients) && release.has_gateway {
             clients::run(root, &release.sources(root)?, &binary()?).map_err(in_release)?;

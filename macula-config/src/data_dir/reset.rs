@@ -8,8 +8,8 @@ use super::DataDir;
 /// An operator may keep other files beside them.
 const NAMES: &str = "durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
     groups.backed-up groups.redb https-rsa.pem https.pem last-good links members mesh node.name notices peers.json plugins \
-    policy.awaited policy.deployed port restored.json routing.table saved-config.json scope.json sessions.json sites.json \
-    state.blobs state.redb state.role tokens.json users.made";
+    policy.awaited policy.deployed port release restored.json routing.table saved-config.json scope.json sessions.json sites.json \
+    state.blobs state.redb state.role tokens.json upgrade.hold upgrade.trial users.made";
 
 /// The extensions of the files that accompany such an entry.
 const COMPANIONS: [&str; 7] = [".copy", ".damaged", ".journal", ".made", ".new", ".reserve", ".stamp"];

@@ -5,6 +5,8 @@ use std::{fs, io};
 
 use macula_transport::sys::{rename, sync_directory};
 
+use super::upgrade::{HOLD_FILE, TRIAL_FILE};
+
 /// The scratch directory of a backup in progress.
 pub const BACKUP_SCRATCH: &str = "backup.tmp";
 
@@ -17,13 +19,15 @@ pub const RESTORE_SCRATCH: &str = "restore.tmp";
 /// The name of that directory once it is complete, while its entries are moved up.
 const RESTORE_VERIFIED: &str = "restore.verified";
 
-const NAMES: [&str; 8] = [
+const NAMES: [&str; 10] = [
     "lock",
     "lost+found",
     BACKUP_SCRATCH,
     GROUPS_BACKUP_MARKER,
     RESTORE_SCRATCH,
     RESTORE_VERIFIED,
+    HOLD_FILE,
+    TRIAL_FILE,
     "durable/reserve",
     "durable/compacted.tmp",
 ];

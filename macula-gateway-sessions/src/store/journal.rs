@@ -3,9 +3,12 @@
 //! The [changed rows](super::rows) are synced to the journal, and redb commits them only to its cache, where all reads
 //! see them. A transaction that the journal does not take is committed to the file, together with all earlier ones,
 //! and names a new journal. That is a *fold*.
+//!
+//! Release 0.3.0 cannot replay the journal, so none is started before an [upgrade] is confirmed.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use macula::data_dir::upgrade;
 use macula_storage::journal::{Journal, JournalId};
 use redb::{Durability, Error, WriteTransaction};
 
@@ -14,6 +17,7 @@ use super::tables::{journal_of, name_journal};
 /// The writing side of the journal.
 pub(super) struct SessionJournal {
     file: Journal,
+    data_dir: PathBuf,
     /// Whether the database may name a journal.
     is_named: bool,
 }
@@ -21,7 +25,7 @@ pub(super) struct SessionJournal {
 impl SessionJournal {
     /// Creates the journal of the database at `path`. The first transaction is a fold.
     pub(super) fn beside(path: &Path) -> Self {
-        Self { file: journal_of(path), is_named: false }
+        Self { file: journal_of(path), data_dir: path.with_file_name(""), is_named: false }
     }
 
     /// Forgets the position, because the database was opened and may or may not name a journal.
@@ -47,6 +51,9 @@ impl SessionJournal {
         if record.is_some_and(|record| self.append(record)) {
             transaction.set_durability(Durability::None)?;
             return Ok(transaction.commit()?);
+        }
+        if !upgrade::is_confirmed(&self.data_dir) {
+            return self.end(transaction);
         }
         let next = JournalId::random();
         self.is_named = true;

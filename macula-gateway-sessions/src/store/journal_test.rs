@@ -94,6 +94,24 @@ async fn older_releases_can_open_the_database_only_once_it_is_complete() {
 }
 
 #[test]
+fn the_journal_waits_for_the_confirmation_of_an_upgrade() {
+    let (earlier, mut writer) = start();
+    write(&mut writer, 1);
+    let directory = crash(&earlier);
+    let hold = directory.path().join(macula::data_dir::upgrade::HOLD_FILE);
+    fs::write(&hold, "").unwrap();
+    let mut writer = Writer::new(&directory.path().join(DATABASE));
+    write(&mut writer, 5);
+    write(&mut writer, 9);
+    let crashed = crash(&directory);
+    assert_eq!((format(&crashed), packets(&crashed)), (2, vec![1, 5, 9]));
+
+    fs::remove_file(hold).unwrap();
+    write(&mut writer, 10);
+    assert_eq!(format(&crash(&directory)), 3);
+}
+
+#[test]
 fn a_stale_journal_is_not_replayed() {
     let (directory, mut writer) = start();
     write(&mut writer, 1);

@@ -219,6 +219,9 @@ fn format(database: &Database) -> Result<u64, Error> {
     let found = {
         let mut format = transaction.open_table(FORMAT)?;
         let found = format.get(())?.map_or(0, |found| found.value());
+        if found > JOURNALLED_FORMAT {
+            return Ok(found);
+        }
         if found < FORMAT_NUMBER {
             format.insert((), FORMAT_NUMBER)?;
             move_subscriptions(&transaction)?;

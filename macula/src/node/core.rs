@@ -141,6 +141,8 @@ pub(crate) mod task {
     pub(crate) const SITES: &str = "sites";
     /// Runs only on a node that was restored from a backup.
     pub(crate) const RESTORE: &str = "restore";
+    /// Runs only after an upgrade.
+    pub(crate) const UPGRADE: &str = "upgrade";
     /// Runs only if `scope.enabled` is set.
     pub(crate) const SCOPE: &str = "scope";
     /// Runs only on the QUIC transport.

@@ -16,6 +16,7 @@
 //! | `advertise`, `port_mapping` | resolve advertised names; renew the router's mapping | start again |
 //! | `sites` | follows the membership, and saves the list of sites | state is preserved |
 //! | `scope` | finds the members of the scope, and mirrors their records | fetches the records again |
+//! | `upgrade` | confirms an upgrade after its trial period | starts the period again |
 //! | `usage` | samples traffic and disk writes | start again |
 //! | `tunnel` | accepts tunnels over TCP | open tunnels are redialled |
 //! | `bootstrap` | dials seeds and saved peers | starts a new plan |
@@ -59,6 +60,7 @@ use tokio_util::sync::CancellationToken;
 use super::options::StartOptions;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, ConfigLedger, Origin};
+use crate::data_dir::upgrade::is_on_trial;
 use crate::data_dir::{BaseDirs, DataDir};
 use crate::layers::{self, LayerError, TransportContext};
 use crate::node::Inner;
@@ -75,7 +77,7 @@ use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
-use crate::node::wiring::{durable, enrolment, network, tags};
+use crate::node::wiring::{durable, enrolment, network, tags, upgrade};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -172,6 +174,9 @@ async fn enter_and_open(
         .is_persistent
         .then(|| base_dirs.data_dir(&config).and_then(DataDir::open))
         .transpose()?;
+    if let Some(data) = &data {
+        upgrade::record_start(data.path());
+    }
     let ledger = open_ledger(config, data.as_ref())?;
     let config = &ledger.next;
     if let Some(layer) = start_options.layers.lowest() {
@@ -409,6 +414,10 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
         supervisor.spawn(task::RESTORE, move |stop| {
             restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), clock.clone(), stop)
         })?;
+    }
+    if let Some(data) = inner.data.as_ref().filter(|data| is_on_trial(data.path())) {
+        let directory = data.path().to_owned();
+        supervisor.spawn(task::UPGRADE, move |stop| upgrade::run_trial(directory.clone(), stop))?;
     }
     if let Some(scope) = inner.core.scope.clone() {
         let discovery = inner.discovery.clone();

@@ -28,6 +28,7 @@ pub(crate) mod state;
 pub(crate) mod tags;
 #[cfg(feature = "tunnel")]
 pub(crate) mod tunnel;
+pub(crate) mod upgrade;
 
 /// The reserved tag with which a node without a scope says that it never offers to join a Raft group.
 const NO_VOTE_TAG: &str = "@novote";

@@ -54,7 +54,7 @@ pub(super) fn tempdir() -> Result<std::path::PathBuf, String> {
 }
 
 /// Sets `variable` to a reserved address, which stays the same across restarts, and returns that address.
-fn add_listener(node: &mut NodeProcess, variable: &'static str) -> String {
+pub(super) fn add_listener(node: &mut NodeProcess, variable: &'static str) -> String {
     let addr = reserve_addr().to_string();
     node.env.push((variable, addr.clone()));
     addr

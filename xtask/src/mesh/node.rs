@@ -198,7 +198,7 @@ impl NodeProcess {
         format!("{}: {error}", self.name)
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.home.join(&self.name)
     }
 }

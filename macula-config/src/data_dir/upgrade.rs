@@ -1,0 +1,83 @@
+//! Keeps a data directory usable by the previous release until an upgrade is confirmed, and refuses one that a newer
+//! release has converted.
+//!
+//! The file `release` holds the version that last ran and the number of the directory's format, such as `0.4.0 1`. A
+//! release that writes data which its predecessor cannot read must wait until the upgrade [is confirmed](is_confirmed),
+//! and raise that number first.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::time::Duration;
+
+use macula_transport::file::replace_own;
+
+/// Time for which a new release must run without a restart to confirm its upgrade.
+pub const TRIAL_PERIOD: Duration = Duration::from_secs(15 * 60);
+
+/// An empty file, with which the operator postpones the confirmation.
+pub const HOLD_FILE: &str = "upgrade.hold";
+
+/// An empty file, which exists from a release's first start until the end of its trial.
+pub(super) const TRIAL_FILE: &str = "upgrade.trial";
+
+const RELEASE_FILE: &str = "release";
+
+const RELEASE_BYTES_MAX: u64 = 128;
+
+/// The newest format that this release can read.
+const FORMAT: u64 = 1;
+
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Returns whether the node may write data that the previous release cannot read.
+pub fn is_confirmed(directory: &Path) -> bool {
+    !is_held(directory) && !is_on_trial(directory)
+}
+
+/// Returns whether the operator has asked to keep a rollback possible.
+pub fn is_held(directory: &Path) -> bool {
+    directory.join(HOLD_FILE).exists()
+}
+
+/// Returns whether this release has yet to run for the [`TRIAL_PERIOD`].
+pub fn is_on_trial(directory: &Path) -> bool {
+    directory.join(TRIAL_FILE).exists()
+}
+
+/// Records that this release runs in a locked directory, and begins a trial if another one has run there last.
+///
+/// # Errors
+/// Fails if a file cannot be written. The next start then tries again.
+pub fn record_start(directory: &Path) -> io::Result<()> {
+    if read_release(directory).is_some_and(|(version, _)| version == VERSION) {
+        return Ok(());
+    }
+    // Releases before 0.4.0 do not record themselves. The key is no evidence, because enrolment creates it too.
+    if [RELEASE_FILE, "node.name", "gateway.redb"].iter().any(|name| directory.join(name).exists()) {
+        replace_own(&directory.join(TRIAL_FILE), &[])?;
+    }
+    replace_own(&directory.join(RELEASE_FILE), format!("{VERSION} {FORMAT}\n").as_bytes())
+}
+
+/// Ends the trial, which confirms the upgrade unless it [is held](is_held).
+///
+/// # Errors
+/// Fails if the trial's file cannot be deleted.
+pub fn end_trial(directory: &Path) -> io::Result<()> {
+    if is_on_trial(directory) { fs::remove_file(directory.join(TRIAL_FILE)) } else { Ok(()) }
+}
+
+/// Returns the version of the release that has left the directory in a format which this one cannot read.
+pub(super) fn newer_release(directory: &Path) -> Option<String> {
+    read_release(directory).filter(|(_, format)| *format > FORMAT).map(|(version, _)| version)
+}
+
+/// Returns the recorded version and format. A damaged file counts as missing, so that it cannot take a site offline.
+fn read_release(directory: &Path) -> Option<(String, u64)> {
+    let mut bytes = Vec::new();
+    File::open(directory.join(RELEASE_FILE)).ok()?.take(RELEASE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    let text = String::from_utf8_lossy(&bytes);
+    let mut words = text.split(|c: char| !c.is_ascii_graphic()).filter(|word| !word.is_empty());
+    Some((words.next()?.to_owned(), words.next()?.parse().ok()?))
+}
