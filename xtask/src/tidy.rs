@@ -9,6 +9,7 @@ mod exhaustive;
 mod facade;
 mod layers;
 mod lines;
+mod links;
 pub(crate) mod metadata;
 mod slim;
 
@@ -46,10 +47,12 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
         .inspect_err(|problem| println!("tidy: skipping the rule for new structs: {problem}"));
     let mut findings = Vec::new();
     let mut imports = cycles::Imports::default();
+    let mut links = links::Links::default();
     let mut methods = facade::MethodCounts::default();
     for path in &files {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
+        links.add(path, &text);
         if !generated(&text) {
             imports.add(path, &text);
             methods.add(path, &text);
@@ -60,6 +63,7 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     let page = std::fs::read_to_string(root.join(architecture::PAGE)).ok();
     let tolerated = std::fs::read_to_string(root.join(cycles::TOLERATED)).unwrap_or_default();
     findings.extend(imports.check(&tolerated));
+    findings.extend(links.check(&files));
     findings.extend(methods.check());
     findings.extend(layers::check(&packages));
     findings.extend(architecture::check(page.as_deref(), &packages));

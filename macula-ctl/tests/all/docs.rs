@@ -2,6 +2,8 @@
 
 #![cfg(target_os = "linux")]
 
+mod machines;
+
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -12,7 +14,8 @@ use macula_testkit::{TIMEOUT, reserve_port};
 
 use crate::support::User;
 
-const GUIDE: &str = "docs/guide";
+const FOLDERS: [&str; 6] =
+    ["docs", "docs/start", "docs/concepts", "docs/how-to", "docs/reference", "docs/internals"];
 
 /// Ports used in the pages. Each is replaced with a reserved port.
 const PORTS: [&str; 6] = ["8080", "8081", "1883", "1884", "1885", "8883"];
@@ -71,23 +74,23 @@ pages! {
     performance: "docs/reference/performance.md";
     fleet: "docs/reference/remote-admin.md";
     provisioning_needs_mosquitto: "docs/reference/provisioning.md";
-    guide_getting_started: "docs/start/rust-program.md";
-    guide_concepts: "docs/concepts/mesh.md";
-    guide_deployment: "docs/how-to/run-a-cluster.md";
-    guide_operations_needs_curl: "docs/how-to/troubleshoot.md";
-    guide_sites_needs_mosquitto: "docs/start/server-with-sites.md";
-    guide_migration_needs_mosquitto: "docs/start/replace-mosquitto.md";
-    guide_fleet: "docs/how-to/operate-a-fleet.md";
+    rust_program: "docs/start/rust-program.md";
+    migration_needs_mosquitto: "docs/start/replace-mosquitto.md";
+    concepts: "docs/concepts/mesh.md";
+    cluster: "docs/how-to/run-a-cluster.md";
+    troubleshooting_needs_curl: "docs/how-to/troubleshoot.md";
+    hardening: "docs/how-to/secure-a-mesh.md";
+    invitations_needs_mosquitto: "docs/how-to/invite-sites.md";
 }
 
 #[test]
 fn every_page_is_tested() {
     let doctests = read("macula/src/lib.rs");
-    for page in pages_in("docs").chain(pages_in(GUIDE)).chain(["README.md".to_owned()]) {
+    for page in FOLDERS.into_iter().flat_map(pages_in).chain(["README.md".to_owned()]) {
         let text = read(&page);
         let has_commands = blocks(&text, "console").next().is_some();
         assert!(
-            !has_commands || PAGES.iter().any(|(tested, _)| *tested == page),
+            !has_commands || machines::is_tested(&page) || PAGES.iter().any(|(tested, _)| *tested == page),
             "{page} has commands: add it to `pages!`"
         );
         let has_programs = text.contains("\n```rust");
@@ -110,26 +113,11 @@ fn test_names_state_the_programs_that_pages_need() {
 }
 
 #[test]
-fn guide_leaves_only_installation_untested() {
-    for page in pages_in(GUIDE) {
-        for block in read(&page).split("\n```").skip(1).step_by(2) {
-            let (kind, content) = block.split_once('\n').unwrap();
+fn starts_and_concepts_leave_only_installation_untested() {
+    for page in pages_in("docs/start").chain(pages_in("docs/concepts")) {
+        for (kind, content) in fenced(&read(&page)).filter(|(kind, _)| *kind != "text") {
             let is_run = matches!(kind, "console" | "rust") || kind.starts_with("toml ");
             assert!(is_run || content.contains(" install "), "{page}: no test runs `{content}`");
-        }
-    }
-}
-
-#[test]
-fn guide_links_resolve() {
-    for page in pages_in(GUIDE) {
-        for link in read(&page).split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let text = read(&format!("{GUIDE}/{file}"));
-            let mut headings =
-                text.lines().filter_map(|line| Some(line.strip_prefix('#')?.split_once(' ')?.1));
-            let is_named = |heading: &str| heading.to_lowercase().replace(' ', "-") == anchor;
-            assert!(anchor.is_empty() || headings.any(is_named), "{page}: {link} names no heading");
         }
     }
 }
@@ -159,23 +147,25 @@ fn pages_in(folder: &'static str) -> impl Iterator<Item = String> {
     files.filter(|file| file.ends_with(".md"))
 }
 
+/// Returns the kind and content of each fenced block.
+fn fenced(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("\n```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'))
+}
+
 /// Returns the contents of a page's fenced blocks of one kind.
 pub(crate) fn blocks<'p>(page: &'p str, kind: &'p str) -> impl Iterator<Item = &'p str> {
-    let fenced = page.split("\n```").skip(1).step_by(2);
-    fenced
-        .filter_map(|block| block.split_once('\n'))
-        .filter(move |block| block.0 == kind)
-        .map(|block| block.1)
+    fenced(page).filter(move |block| block.0 == kind).map(|block| block.1)
 }
 
 /// Returns the name and content of each file shown on a page.
 fn files(page: &str) -> impl Iterator<Item = (&str, &str)> {
-    let fenced = page.split("\n```").skip(1).step_by(2);
-    fenced.filter_map(|block| block.strip_prefix("toml ")?.split_once('\n'))
+    fenced(page).filter_map(|(kind, content)| Some((kind.strip_prefix("toml ")?, content)))
 }
 
 /// A command and its expected output lines.
 struct Step<'p> {
+    /// The name in a prompt such as `van#`.
+    machine: Option<&'p str>,
     command: &'p str,
     shown: Vec<&'p str>,
 }
@@ -184,7 +174,12 @@ fn steps(block: &str) -> Vec<Step<'_>> {
     let mut steps: Vec<Step<'_>> = Vec::new();
     for line in block.lines() {
         if let Some(command) = line.strip_prefix("$ ") {
-            steps.push(Step { command, shown: Vec::new() });
+            steps.push(Step { machine: None, command, shown: Vec::new() });
+        } else if let Some((machine, command)) = line.split_once("# ")
+            && !machine.is_empty()
+            && machine.chars().all(char::is_alphanumeric)
+        {
+            steps.push(Step { machine: Some(machine), command, shown: Vec::new() });
         } else {
             steps.last_mut().expect("a block begins with a command").shown.push(line);
         }
@@ -208,6 +203,28 @@ fn fits(shown: &[&str], printed: &[&str]) -> bool {
         [word, rest @ ..] if word.contains('…') => (0..=printed.len()).any(|at| fits(rest, &printed[at..])),
         [word, rest @ ..] => printed.first() == Some(word) && fits(rest, &printed[1..]),
     }
+}
+
+/// Repeats a command until it prints the expected output, since a mesh needs time to converge.
+fn until_printed(user: &User, typed: &str, step: &Step<'_>) {
+    until_shown(step.command, &step.shown, || {
+        let ended = user.shell(typed).output().unwrap();
+        let printed =
+            [ended.stdout, ended.stderr].map(|printed| String::from_utf8(printed).unwrap()).concat();
+        (ended.status.success(), printed)
+    });
+}
+
+/// Repeats `look` until it succeeds with all expected lines, and panics with the last output on timeout.
+fn until_shown(command: &str, shown: &[&str], mut look: impl FnMut() -> (bool, String)) {
+    let outcome = retry(TIMEOUT / 2, || {
+        let (succeeded, printed) = look();
+        match missing(shown, &printed) {
+            None if succeeded => Ok(()),
+            missing => Err(format!("`{command}` lacks {missing:?}, and printed:\n{printed}")),
+        }
+    });
+    outcome.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 /// A session that runs the commands of one page.
@@ -247,23 +264,13 @@ impl<'p> Terminals<'p> {
             if !is_question && typed.split_whitespace().any(|word| LONG_RUNNING.contains(&word)) {
                 terminals.begin(step);
             } else {
-                terminals.finish(&step);
+                until_printed(&terminals.user, &terminals.typed(step.command), &step);
             }
         }
         for terminal in &terminals.open {
             let look = || (true, fs::read_to_string(&terminal.output).unwrap());
-            Self::until_shown(terminal.step.command, &terminal.step.shown, look);
+            until_shown(terminal.step.command, &terminal.step.shown, look);
         }
-    }
-
-    /// Repeats a command until it prints the expected output, since a mesh needs time to converge.
-    fn finish(&self, step: &Step<'p>) {
-        Self::until_shown(step.command, &step.shown, || {
-            let ended = self.user.shell(&self.typed(step.command)).output().unwrap();
-            let printed =
-                [ended.stdout, ended.stderr].map(|printed| String::from_utf8(printed).unwrap()).concat();
-            (ended.status.success(), printed)
-        });
     }
 
     /// Starts a background command, and waits until it mentions Ctrl-C or prints its first expected line.
@@ -275,7 +282,7 @@ impl<'p> Terminals<'p> {
         let terminal = Terminal { step, _process: process, output };
         let first = terminal.step.shown.get(..1).unwrap_or_default();
         let mut printed = String::new();
-        Self::until_shown(terminal.step.command, &[], || {
+        until_shown(terminal.step.command, &[], || {
             printed = fs::read_to_string(&terminal.output).unwrap();
             let is_first_shown = !first.is_empty() && missing(first, &printed).is_none();
             (printed.contains("Ctrl-C") || is_first_shown, printed.clone())
@@ -283,18 +290,6 @@ impl<'p> Terminals<'p> {
         let node = printed.split_once(" listens on ").and_then(|(_, addr)| addr.split_once(';'));
         self.nodes.extend(node.map(|(addr, _)| addr.to_owned()));
         self.open.push(terminal);
-    }
-
-    /// Repeats `look` until it succeeds with all expected lines, and panics with the last output on timeout.
-    fn until_shown(command: &str, shown: &[&str], mut look: impl FnMut() -> (bool, String)) {
-        let outcome = retry(TIMEOUT / 2, || {
-            let (succeeded, printed) = look();
-            match missing(shown, &printed) {
-                None if succeeded => Ok(()),
-                missing => Err(format!("`{command}` lacks {missing:?}, and printed:\n{printed}")),
-            }
-        });
-        outcome.unwrap_or_else(|failure| panic!("{failure}"));
     }
 
     fn with_free_ports(&self, text: &str) -> String {

@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn readme_is_adapted_to_the_project() {
-        let readme = "`cargo run -p macula --example chat -- --nick a`, [State](../../../docs/reference/state.md#x) and [that](https://a.b).";
+        let readme = "`cargo run -p macula --example chat -- --nick a`, [State](../../../docs/reference/state.md#kinds) and [that](https://a.b).";
         assert_eq!(adapt_readme(readme, "chat"), "`cargo run -- --nick a`, State and [that](https://a.b).");
     }
 
