@@ -45,6 +45,8 @@
 //!  ├── gateway.redb.journal   recent writes; must be kept together with gateway.redb
 //!  ├── gateway.redb.reserve   empty space that is released when the disk is full
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
+//!  ├── site-wills/            the wills that a server publishes for missing sites
+//!  ├── audited-config.json    the values of the last start, for the audit trail
 //!  ├── gateway-usage.json     each user's part of the shared state
 //!  ├── users.made             marks that the users file had users, so that their loss is detected
 //!  ├── backup.tmp/            links to the files of a backup in progress

@@ -6,10 +6,10 @@ use super::DataDir;
 
 /// The entries that a node creates, apart from its key, its users and the record of their origin.
 /// An operator may keep other files beside them.
-const NAMES: &str = "durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
+const NAMES: &str = "audited-config.json durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
     groups.backed-up groups.redb https-rsa.pem https.pem last-good links members mesh node.name notices peers.json plugins \
     policy.awaited policy.deployed port release restored.json routing.table saved-config.json scope.json sessions.json sites.json \
-    state.blobs state.redb state.role tokens.json upgrade.hold upgrade.trial users.made";
+    site-wills state.blobs state.redb state.role tokens.json upgrade.hold upgrade.trial users.made";
 
 /// The extensions of the files that accompany such an entry.
 const COMPANIONS: [&str; 7] = [".copy", ".damaged", ".journal", ".made", ".new", ".reserve", ".stamp"];
