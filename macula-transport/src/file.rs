@@ -98,6 +98,16 @@ pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     sync_directory(&path)
 }
 
+/// Creates an empty file that only its owner can read, and opens it for writing.
+///
+/// Unlike [`create`], this follows no symbolic link, and leaves the file to the user who created it.
+///
+/// # Errors
+/// Returns [`ErrorKind::AlreadyExists`] if the file exists, or any other I/O error.
+pub fn create_private_file(path: &Path) -> io::Result<File> {
+    sys::create_private_file(path)
+}
+
 /// Transfers ownership of a file or directory from root to the owner of its parent directory.
 ///
 /// This lets a service keep using its data directory after a command was run with `sudo`. It has no effect on

@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use macula::backup::{Backup, BackupError, BackupReader, Manifest};
 use macula::config::Config;
 use macula::data_dir::DataDirError;
-use macula::data_dir::file::sync_all;
+use macula::data_dir::file::{create_private_file, sync_all};
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
@@ -172,7 +172,7 @@ impl Destination {
         let temporary = tempfile::Builder::new()
             .prefix(".macula-")
             .suffix(".tmp")
-            .make_in(directory, sys::file::create_private);
+            .make_in(directory, create_private_file);
         // The error's own text names the temporary file.
         let temporary = temporary.map_err(|error| CliError::io(&shown)(error.kind().into()))?;
         Ok(Self::File { temporary, path, may_replace })

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
-use crate::sys::{self, process};
+use crate::sys::process;
 
 /// Timeout for fetching one section.
 const SECTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -167,7 +167,7 @@ fn pretty(document: &mut Value) -> String {
 
 /// Creates a new file that only its owner can read.
 fn write(file: &Path, text: &str) -> Result<(), CliError> {
-    let opened = sys::file::create_private(file);
+    let opened = macula::data_dir::file::create_private_file(file);
     let written = opened.and_then(|mut opened| opened.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => {

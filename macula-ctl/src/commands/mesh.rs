@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use hyper::Method;
 use macula::config::{Config, RawConfig, decoded};
-use macula::data_dir::file::sync_all;
+use macula::data_dir::file::{create_private_file, sync_all};
 use macula::mesh::{decrypt_backup, encrypt_backup, is_encrypted};
 use macula::{Realm, StartError};
 use macula_console::api::{
@@ -526,7 +526,7 @@ async fn export(
         text.pem = locked.map_err(|error| CliError::new(Kind::Broken, error.to_string()))?;
     }
     let Some(file) = file else { return output::one(&text, || text.pem.trim_end().to_owned()) };
-    let written = crate::sys::file::create_private(file).and_then(|mut file| {
+    let written = create_private_file(file).and_then(|mut file| {
         file.write_all(text.pem.as_bytes())?;
         sync_all(&file)
     });

@@ -1,10 +1,10 @@
 //! Paths, standard output and shell words.
 
 pub(crate) use std::fs::canonicalize;
-use std::fs::{self, File, OpenOptions, Permissions};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
@@ -22,11 +22,6 @@ pub(crate) const MOSQUITTO_CONF: &str = kernel::MOSQUITTO_CONF;
 pub(crate) fn config_dir() -> Option<PathBuf> {
     // Service managers may not set HOME, in which case the user database is used.
     std::env::home_dir().map(|home| home.join(".config"))
-}
-
-/// Creates a new file that only its owner can read.
-pub(crate) fn create_private(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// Restricts a file to its owner before its content is replaced.

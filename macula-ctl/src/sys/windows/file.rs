@@ -21,16 +21,10 @@ pub(crate) fn config_dir() -> Option<PathBuf> {
     chosen.or_else(|| std::env::home_dir().map(|home| home.join(r"AppData\Roaming")))
 }
 
-/// Creates a new file that only its owner can read.
-pub(crate) fn create_private(path: &Path) -> io::Result<File> {
-    macula::data_dir::file::create(path, &[])?;
-    File::options().write(true).open(path)
-}
-
 /// Restricts a file to its owner before its content is replaced. The old content may be lost.
 pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     std::fs::remove_file(path)?;
-    create_private(path).map(drop)
+    macula::data_dir::file::create_private_file(path).map(drop)
 }
 
 /// Creates a temporary directory that only its owner can enter.
