@@ -6,7 +6,7 @@ use std::time::Instant;
 use data_encoding::BASE64;
 use macula::rpc::{Caching, PartError, PartSender, ProviderInfo, ResultStream};
 use macula::{CallRequest, NodeId, Reply};
-use macula_http::messaging::{CallOptions, name};
+use macula_http::messaging::{CallOptions, procedure_name, without_slashes};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use tokio::sync::Mutex;
@@ -115,6 +115,7 @@ pub(crate) async fn providers(
     request: Request,
     Query(Procedure { procedure, realm }): Query<Procedure>,
 ) -> Document<Vec<api::Provider>> {
+    let procedure = without_slashes(&procedure);
     let found = request.node.operator().providers_in(request.realm(realm.as_deref())?, &procedure).await?;
     json(found.into_iter().map(api::Provider::from).collect())
 }
@@ -140,7 +141,7 @@ pub(crate) fn call_request(request: &Request, params: &api::Call) -> Result<Call
         return Err(Failure::invalid("`leader_of` chooses the provider: leave out `to` and `strategy`"));
     }
     let (bytes, content_type) = params.payload.to_bytes().map_err(Failure::invalid)?;
-    let procedure = name(&params.procedure)?;
+    let procedure = procedure_name(&params.procedure)?;
     let realm = request.realm(params.realm.as_deref())?;
     let options = CallOptions { timeout_ms: params.timeout_ms, idempotent: params.idempotent };
     let mut call = options.request(realm, procedure, bytes, content_type);

@@ -7,6 +7,7 @@ use macula::bootstrap::TargetStatus;
 use macula::diagnostics::Health;
 use macula::directory::{Key, StepOutcome};
 use macula::pubsub::spelling::{canonical, readable};
+use macula_http::messaging::without_slashes;
 use macula_proto::erase::boxed;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -130,7 +131,7 @@ pub(crate) async fn lookup(request: Request, Query(sought): Query<LookupQuery>) 
             node.operator().topic_key(&canonical(&topic))?
         }
         LookupQuery { key: None, topic: None, procedure: Some(procedure) } => {
-            node.operator().procedure_key(&procedure)?
+            node.operator().procedure_key(&without_slashes(&procedure))?
         }
         _ => return Err(Failure::invalid("exactly one of `key`, `topic` and `procedure` is needed")),
     };

@@ -15,6 +15,7 @@ use macula::authorization::Right;
 use macula::rpc::{RegisterOptions, RequestParts};
 use macula::{Call, HandlerError, Reply};
 use macula_http::RequiredRight;
+use macula_http::messaging::without_slashes;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use schemars::JsonSchema;
@@ -64,6 +65,7 @@ pub(crate) struct Offer {
 
 pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Stream<ServeEvent> {
     let realm = request.realm(offer.realm.as_deref())?;
+    let procedure = without_slashes(&offer.procedure).into_owned();
     let (lines, response) = lines(LINES_MAX);
     let server = Arc::new(Server { lines, next: AtomicU64::new(0), waiting: Mutex::default() });
     let handler = {
@@ -81,9 +83,9 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
     let entry = request.shared.servers.add(server.clone());
     // Send the id before registering: the client needs it to reply, and calls can arrive before `register_in`
     // returns.
-    send(&server.lines, &ServeEvent::Registered { id: entry.id, procedure: offer.procedure.clone() }).await;
-    let right = RequiredRight::new(&request.node, &realm, Right::Register, &offer.procedure);
-    let registration = request.node.register_in(realm, &offer.procedure, options, handler).await?;
+    send(&server.lines, &ServeEvent::Registered { id: entry.id, procedure: procedure.clone() }).await;
+    let right = RequiredRight::new(&request.node, &realm, Right::Register, &procedure);
+    let registration = request.node.register_in(realm, &procedure, options, handler).await?;
     let down = request.node.closed();
     tokio::spawn(boxed(async move {
         tokio::select! {

@@ -105,6 +105,7 @@ pub(crate) async fn call(
         return Err(Failure::invalid("a trace supports only plain calls: leave out `leader_of` and `parts`"));
     }
     let call = call_request(&request, &params.call)?;
+    let procedure = call.procedure.clone();
     let realm = request.realm(params.call.realm.as_deref())?;
     let options = TraceOptions::default().dry_run(params.dry_run);
     let begun = Instant::now();
@@ -112,7 +113,7 @@ pub(crate) async fn call(
         let trace = request.node.operator().trace_call(call, options).await?;
         Ok::<_, Failure>(to_api(&request.node, trace, params.call.exact, begun))
     };
-    json(with_plugins(&request.node, &realm, Traced::Procedure(&params.call.procedure), tracing).await?)
+    json(with_plugins(&request.node, &realm, Traced::Procedure(procedure.as_str()), tracing).await?)
 }
 
 /// Runs `tracing`, and looks up the matching plugins at the same time.

@@ -1,22 +1,36 @@
 //! Handler logic for publishing messages and calling procedures.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::pubsub::Headers;
+use macula::pubsub::{Headers, spelling};
 use macula::{CallRequest, Error, Name, Realm};
 use macula_proto::sort::CollectTree as _;
 
 use crate::failure::Failure;
 pub use crate::failure::with_readable_topics;
 
-/// Parses a procedure name, or a topic in its canonical spelling.
+/// Parses a name in its canonical spelling.
 ///
 /// # Errors
 /// `text` is not a valid name.
 pub fn name(text: &str) -> Result<Name, Failure> {
     text.parse().map_err(|error| Error::Name(error).into())
+}
+
+/// Parses a procedure name that is written with dots or with slashes.
+///
+/// # Errors
+/// `text` is not a valid name.
+pub fn procedure_name(text: &str) -> Result<Name, Failure> {
+    name(&without_slashes(text))
+}
+
+/// Converts a name or pattern in MQTT spelling to the canonical one, and leaves any other text unchanged.
+pub fn without_slashes(text: &str) -> Cow<'_, str> {
+    if text.contains('/') { spelling::canonical(text) } else { Cow::Borrowed(text) }
 }
 
 /// Converts message headers to strings, as JSON documents and calls require. Invalid UTF-8 is replaced.

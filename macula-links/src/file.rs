@@ -11,6 +11,7 @@ use macula::config::{Kind, Rule};
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::canonical;
 use macula::{Name, Realm};
+use macula_http::messaging::without_slashes;
 use macula_proto::Misspelling;
 use macula_proto::sort::CollectTree as _;
 use rustls::ClientConfig;
@@ -100,9 +101,10 @@ const USER: Rule = Rule {
 
 const PATTERN: Rule = Rule { expects: "a topic or pattern, as in `home.#`", check: check_pattern };
 
-/// Validates a link's pattern, which must have the escaped spelling. The error suggests that spelling.
+/// Validates a link's pattern, which must have the MQTT or the escaped spelling. The error suggests a correction.
 fn check_pattern(text: &str) -> Result<(), String> {
-    let Err(error) = text.parse::<Pattern>() else { return Ok(()) };
+    check_mqtt_spelling(text)?;
+    let Err(error) = without_slashes(text).parse::<Pattern>() else { return Ok(()) };
     let misspelling = Misspelling::in_rule(text);
     let meant = misspelling.as_ref().map_or(Some(text), Misspelling::correction);
     // Links have no placeholders.
@@ -111,15 +113,20 @@ fn check_pattern(text: &str) -> Result<(), String> {
     Err(meant.map_or_else(|| error.to_string(), |meant| format!("{error}; did you mean `{meant}`?")))
 }
 
-const PROCEDURE: Rule = Rule {
-    expects: "a procedure, as in `text.upper`",
-    check: |text| text.parse::<Name>().map(drop).map_err(|error| error.to_string()),
-};
+fn check_topic(text: &str) -> Result<(), String> {
+    check_mqtt_spelling(text)?;
+    without_slashes(text).parse::<Name>().map(drop).map_err(|error| error.to_string())
+}
 
-const PREFIX: Rule = Rule {
-    expects: "a topic prefix, such as `garden`",
-    check: |text| text.parse::<Name>().map(drop).map_err(|error| error.to_string()),
-};
+/// Rejects text with slashes that is valid, but probably a mistake.
+fn check_mqtt_spelling(text: &str) -> Result<(), String> {
+    let misspelling = Misspelling::in_mqtt_filter(text).filter(|_| text.contains('/'));
+    misspelling.map_or(Ok(()), |misspelling| Err(misspelling.to_string()))
+}
+
+const PROCEDURE: Rule = Rule { expects: "a procedure, as in `text.upper`", check: check_topic };
+
+const PREFIX: Rule = Rule { expects: "a topic prefix, such as `garden`", check: check_topic };
 
 /// Parses a URL into its host, its port and whether it uses TLS.
 fn parse_url(url: &str) -> Option<(String, u16, bool)> {
@@ -338,12 +345,21 @@ mod tests {
     }
 
     #[test]
-    fn patterns_in_other_spellings_are_refused_with_a_correction() {
+    fn patterns_procedures_and_prefixes_accept_slashes() {
+        let text =
+            "[a]\nurl = 'http://garden'\nsend = ['home/+']\ncall = ['pump/start']\nprefix_there = 'x/y'";
+        let hello = links(text).unwrap()[0].hello();
+        assert_eq!((hello.sends, hello.calls), (vec!["x.y.home.*".into()], vec!["pump.start".into()]));
+        assert!(links(&text.replace("x/y", "x/")).is_err());
+    }
+
+    #[test]
+    fn misspelled_patterns_are_refused_with_a_correction() {
         for (typed, meant) in
-            [("home/+", "home.*"), ("home/*/light", "home.*.light"), ("Küche.>", "K-_c3-_bcche.#")]
+            [("home/*/light", "write `home/+/light`"), ("Küche.>", "did you mean `K-_c3-_bcche.#`?")]
         {
             let error = links(&format!("[a]\nurl = 'http://garden'\nsend = ['{typed}']")).err().unwrap();
-            assert!(error.ends_with(&format!("did you mean `{meant}`?")), "{error}");
+            assert!(error.ends_with(meant), "{error}");
         }
     }
 

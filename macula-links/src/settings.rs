@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use macula::Realm;
 use macula::config::{Kind, Raw, Rule, Value, decoded, expanded};
 use macula::pubsub::durable::WhenFull;
+use macula_http::messaging::without_slashes;
 use toml::Spanned;
 use toml::de::{DeString, DeValue};
 
@@ -142,7 +143,7 @@ impl Values {
     /// Returns the items of a list, which were validated when it was read.
     pub(crate) fn all<T: std::str::FromStr>(&self, key: &str) -> Vec<T> {
         let Some(Value::List(items)) = self.0.get(key) else { return Vec::new() };
-        items.iter().filter_map(|item| item.parse().ok()).collect()
+        items.iter().filter_map(|item| without_slashes(item).parse().ok()).collect()
     }
 
     /// Returns the path configured under `key`. Relative paths are resolved against the directory of `links_file`.
@@ -178,7 +179,7 @@ impl Values {
 
     /// Returns a prefix with its trailing dot, or an empty string.
     pub(crate) fn prefix(&self, key: &str) -> String {
-        self.text(key).map(|prefix| format!("{prefix}.")).unwrap_or_default()
+        self.text(key).map(|prefix| format!("{}.", without_slashes(prefix))).unwrap_or_default()
     }
 }
 

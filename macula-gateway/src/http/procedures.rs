@@ -48,7 +48,7 @@ impl CallOptions {
         procedure: &str,
         payload: Payload,
     ) -> Result<CallRequest, Failure> {
-        let procedure = messaging::name(procedure)?;
+        let procedure = messaging::procedure_name(procedure)?;
         client.may(Right::Call, procedure.as_str())?;
         let procedure = hub.namespace.mesh_name(&procedure)?.into_owned();
         let headers = messaging::text_headers(&payload.headers);

@@ -59,7 +59,7 @@ fn sections() -> Vec<Section> {
         ),
     ];
     let procedures = vec![post(
-        "/v1/procedures/{procedure}",
+        "/v1/procedures/{*procedure}",
         Users::Clients,
         procedures::call,
         "Calls a procedure with the request body and returns its reply unchanged.",

@@ -12,7 +12,7 @@ use macula_gateway_core::delivery::{SendRetained, Subscription};
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::offers::IncomingCall;
 use macula_gateway_core::session::Attached;
-use macula_http::messaging::name;
+use macula_http::messaging::procedure_name;
 use macula_http::{ErrorCode, Failure, Whole, whole};
 use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
@@ -182,7 +182,7 @@ impl Requests {
             "serve" => self.serve(command).await,
             "unserve" => {
                 let id = command.id;
-                let procedure = name(&command.rest::<Procedure>()?.procedure)?;
+                let procedure = procedure_name(&command.rest::<Procedure>()?.procedure)?;
                 let was_there = self.served.withdraw(&procedure);
                 self.answers.answer(id, Ok(json!({ "was_there": was_there }))).await;
                 Ok(())
@@ -324,7 +324,7 @@ impl Requests {
 
     async fn serve(&mut self, command: Command<'_>) -> Result<(), Failure> {
         let id = command.required_id()?;
-        let procedure = name(&command.rest::<Procedure>()?.procedure)?;
+        let procedure = procedure_name(&command.rest::<Procedure>()?.procedure)?;
         let offering = self.served.clone().offer(self.hub.clone(), self.client.clone(), id, procedure);
         self.start(Some(id), async move { offering.await.map(|()| json!({})) }).await?;
         Ok(())

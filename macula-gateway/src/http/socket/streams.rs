@@ -115,7 +115,7 @@ impl StreamRequest {
             Self::State(location) => (Right::State, location.check()?.to_string()),
             Self::Election(name) => (Right::Elect, name.clone()),
             Self::Log { name, .. } => (Right::Log, name.clone()),
-            Self::Call { procedure, .. } => (Right::Call, procedure.clone()),
+            Self::Call { procedure, .. } => (Right::Call, messaging::without_slashes(procedure).into_owned()),
             Self::Messages { pattern: text, .. } => (Right::Subscribe, pattern(text)?.to_string()),
         };
         if right != Right::Subscribe {

@@ -118,6 +118,7 @@ async fn remote_call_succeeds_and_is_cancelled_on_disconnect() {
         (upper.header("content-type"), upper.header("macula-by")),
         (Some("text/x-shout"), Some("anna"))
     );
+    assert_eq!(a.ask("POST /v1/procedures/text/upper", &[], b"tea").await.body, b"TEA");
     let failed = a.ask(path, &[], b"fail").await;
     assert_eq!((failed.status, failed.json()["error"]["code"].clone()), (422, json!("handler")));
     assert_eq!(a.ask(&format!("{path}?timeout_ms=50"), &[], b"wait").await.status, 504);

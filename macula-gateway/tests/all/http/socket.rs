@@ -146,14 +146,14 @@ async fn clients_of_two_nodes_publish_subscribe_and_call_each_other() {
     } });
     assert_eq!(message, expected);
 
-    anna.ask(json!({ "id": 6, "do": "serve", "procedure": "math.add" })).await.unwrap();
+    anna.ask(json!({ "id": 6, "do": "serve", "procedure": "math/add" })).await.unwrap();
     ben.send(json!({ "id": 5, "do": "call", "procedure": "math.add", "payload": [1, 2] })).await;
     let call = anna.next().await.unwrap()["call"].clone();
     assert_eq!((&call["serve"], &call["payload"]), (&json!(6), &json!([1, 2])));
     anna.send(json!({ "do": "answer", "call": call["number"], "payload": 3 })).await;
     assert_eq!(ben.next().await.unwrap(), json!({ "id": 5, "ok": { "encoding": "json", "payload": 3 } }));
 
-    ben.send(json!({ "id": 7, "do": "call", "procedure": "math.add", "timeout_ms": 600_000 })).await;
+    ben.send(json!({ "id": 7, "do": "call", "procedure": "math/add", "timeout_ms": 600_000 })).await;
     let call = anna.next().await.unwrap()["call"].clone();
     ben.send(json!({ "id": 7, "do": "cancel" })).await;
     assert_eq!(anna.next().await.unwrap(), json!({ "cancelled": call["number"] }));
