@@ -5,6 +5,7 @@ mod authz;
 mod backup;
 pub(crate) mod bench;
 mod clients;
+pub(crate) mod completion;
 mod discovery;
 #[cfg(test)]
 mod docs_test;
@@ -23,6 +24,7 @@ mod run;
 mod settings;
 mod sites;
 mod state;
+mod tips;
 mod trace;
 mod usage_error;
 mod values;
@@ -39,7 +41,7 @@ use macula_console::api;
 use crate::output::{self, Format};
 use help::no_node;
 use usage_error::refuse;
-use values::{canonical_topic, duration, lifetime, one_of, pair, path, text};
+use values::{canonical_topic, duration, lifetime, one_of, pair, path, procedure, text};
 
 pub(crate) use access::{Console, TokenCommand};
 pub(crate) use authz::{AuthzCommand, Explain};
@@ -49,7 +51,8 @@ pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
 pub(crate) use fleet::{FleetApply, FleetCommand, FleetImage, FleetInit};
 pub(crate) use groups::{
-    ElectionCommand, LockCommand, LockRun, LogCommand, LogConsume, LogHistory, MemberArgs, Named, RaftCommand,
+    ElectionCommand, History, HistoryOptions, LockCommand, LockRun, LogCommand, LogConsume, LogHistory,
+    MemberArgs, Named, RaftCommand,
 };
 pub(crate) use health::{Health, Metrics};
 pub(crate) use import::{ImportCommand, ImportMosquitto, PathMapping};
@@ -59,7 +62,7 @@ pub(crate) use plugin::{PluginAdd, PluginCommand, PluginTest};
 pub(crate) use run::{Dev, Start, Stop};
 pub(crate) use settings::{ConfigCommand, ContextCommand, TagsCommand};
 pub(crate) use sites::{
-    Forward, SiteFilter, SitesArgs, SitesCommand, SitesExport, SitesExportFormat, SitesRun,
+    Forward, SiteFilter, SitesArgs, SitesCommand, SitesExport, SitesExportFormat, SitesRun, Ssh,
 };
 pub(crate) use state::{Elements, Replication, StateCommand, StatePath};
 pub(crate) use trace::{TraceCall, TraceCommand, TracePublish};
@@ -79,17 +82,21 @@ impl Cli {
     pub(crate) fn read() -> Self {
         let mut command = Self::definition();
         let arguments = values::escape_dashes(std::env::args_os());
-        let matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| refuse(error));
-        let mut cli = Self::from_arg_matches(&matches).unwrap_or_else(|error| refuse(error));
+        let matches = command
+            .try_get_matches_from_mut(arguments)
+            .unwrap_or_else(|error| refuse(error, &Self::definition()));
+        let mut cli =
+            Self::from_arg_matches(&matches).unwrap_or_else(|error| refuse(error, &Self::definition()));
         // `MACULA_NODE` may be set for other commands, so only an explicit `--node` can conflict.
         let is_explicit_node = matches.value_source("node") == Some(ValueSource::CommandLine);
         if let Some(why) = cli.command.node_option_conflict().filter(|_| is_explicit_node) {
             let why = format!("`--node` does not apply here: {why}");
-            refuse(command.error(ErrorKind::ArgumentConflict, why));
+            refuse(command.error(ErrorKind::ArgumentConflict, why), &command);
         }
         if let Some(why) = cli.command.site_option_conflict().filter(|_| cli.global.site.is_some()) {
             refuse(
                 command.error(ErrorKind::ArgumentConflict, format!("`--site` does not apply here: {why}")),
+                &command,
             );
         }
         // An empty variable counts as unset, as it does in the configuration.
@@ -117,7 +124,7 @@ impl Cli {
             "members" | "providers" => command,
             _ => command.arg(hidden()),
         });
-        let template = help::main_help_template(&command);
+        let template = help::overview_template(command.get_styles());
         command.help_template(template)
     }
 
@@ -170,6 +177,8 @@ impl Command {
                 "this command reaches all sites"
             }
             Self::Fleet(_) => "run it at the server, or at the board for `reset`",
+            Self::Status { name: Some(_) } => "the argument of `status` is the site",
+            Self::Ssh(_) => "the first argument of `ssh` is the site",
             Self::Forward(_) => "the first argument of `forward` is the site",
             Self::Sites(SitesArgs {
                 command: Some(SitesCommand::Run(_) | SitesCommand::Export(_)), ..
@@ -180,6 +189,22 @@ impl Command {
             }
             _ => return self.node_option_conflict(),
         })
+    }
+
+    /// Returns the topic patterns among the arguments, as they were typed.
+    pub(crate) fn patterns(&self) -> Vec<&String> {
+        match self {
+            Self::Subscribe(Subscribe { pattern, .. })
+            | Self::Retained(Retained { pattern, .. })
+            | Self::History(History { subject: pattern, .. })
+            | Self::Log(LogArgs {
+                command:
+                    Some(LogCommand::Capture { pattern, .. } | LogCommand::History(LogHistory { pattern, .. })),
+                ..
+            }) => vec![pattern],
+            Self::Plugin(PluginCommand::Add(add)) => add.on.iter().chain(&add.validate).collect(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the first name of a header, tag or setting that is given more than once.
@@ -219,7 +244,7 @@ pub(crate) struct Global {
     ///
     /// The mesh must be closed, and the local node an operator. A site allows reading by default, and changes
     /// only if its `admin.remote` is `change`.
-    #[arg(long, global = true, value_name = "NAME", conflicts_with = "at")]
+    #[arg(long, global = true, value_name = "SITE", conflicts_with = "at")]
     pub(crate) site: Option<String>,
     /// Query the remote node at this address without running a local one (`members` and `providers` only)
     ///
@@ -231,6 +256,9 @@ pub(crate) struct Global {
     /// Output format
     #[arg(long, short, global = true, value_enum, ignore_case = true, default_value_t = Format::Table)]
     pub(crate) output: Format,
+    /// Print topics and procedures as MQTT writes them, e.g. home/+/light
+    #[arg(long, global = true, env = "MACULA_SLASHES", value_parser = clap::builder::FalseyValueParser::new())]
+    pub(crate) slashes: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -246,8 +274,12 @@ pub(crate) enum Command {
     /// The node shuts down in order, and its process runs the same command again. That reads the configuration
     /// file and the saved values anew, and runs the release that is now installed.
     Restart,
-    /// Show the node's health, addresses and tasks
-    Status,
+    /// Show the health, addresses and tasks of the node or of a site
+    Status {
+        /// Site, given by name or id. If it does not answer, its last known state is shown
+        #[arg(value_name = "SITE")]
+        name: Option<String>,
+    },
     /// Run the node's health checks, including liveness and readiness
     Health(Health),
     /// Diagnose connectivity problems and suggest fixes
@@ -270,6 +302,16 @@ pub(crate) enum Command {
     /// The site lists its services in `forward.services`. The mesh must be closed, and the local node must be an operator
     /// or have the right `connect`. Connections survive changes of the path, and outages of up to two minutes.
     Forward(Forward),
+    /// Log in to a site with OpenSSH, through the mesh
+    ///
+    /// The site must list its SSH server in `forward.services`, as in `ssh=127.0.0.1:22`. To OpenSSH, the host is named
+    /// SITE.macula. The exit code is that of `ssh`.
+    Ssh(Ssh),
+    /// Print recorded messages by site, topic and time
+    ///
+    /// `fleet init` and `log capture` start the recording. A time is now, an age such as 2h, or a date such as today,
+    /// yesterday or 2026-03-01T14:30+01:00 (UTC by default).
+    History(History),
     /// List the node's open connections
     Peers,
     /// Show the directory's (Kademlia) routing table
@@ -407,6 +449,9 @@ pub(crate) enum Command {
     Completions {
         /// Shell to generate the script for
         shell: Shell,
+        /// Command line up to the cursor, for which the script requests the names of sites
+        #[arg(last = true, hide = true)]
+        line: Vec<String>,
     },
     /// Write the man pages to a directory
     #[command(arg(no_node()))]
@@ -436,7 +481,7 @@ pub(crate) struct Lookup {
     #[arg(long, value_parser = canonical_topic)]
     pub(crate) topic: Option<String>,
     /// Look up the announcements for this procedure
-    #[arg(long)]
+    #[arg(long, value_parser = procedure)]
     pub(crate) procedure: Option<String>,
     /// Show the round, target node, response and duration of each request
     #[arg(long)]
@@ -551,7 +596,8 @@ pub(crate) struct Retained {
 
 #[derive(Debug, Args)]
 pub(crate) struct Call {
-    /// Procedure to call
+    /// Procedure to call, e.g. text.upper or text/upper
+    #[arg(value_parser = procedure)]
     pub(crate) procedure: String,
     /// Arguments as JSON or plain text; `-` reads them from stdin
     #[arg(default_value = "null", value_parser = text)]
@@ -599,6 +645,7 @@ pub(crate) struct Call {
 #[derive(Debug, Args)]
 pub(crate) struct Providers {
     /// Procedure name
+    #[arg(value_parser = procedure)]
     pub(crate) procedure: String,
     #[command(flatten)]
     pub(crate) scope: RealmArg,
@@ -607,6 +654,7 @@ pub(crate) struct Providers {
 #[derive(Debug, Args)]
 pub(crate) struct Serve {
     /// Procedure name
+    #[arg(value_parser = procedure)]
     pub(crate) procedure: String,
     /// Program to run for each call: a path such as ./add.sh, or a name to look up in PATH
     #[arg(long, value_name = "PROGRAM", value_parser = path)]

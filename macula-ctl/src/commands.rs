@@ -39,6 +39,7 @@ mod policy_deployment;
 mod program;
 mod program_output;
 mod queues;
+pub(crate) mod readings;
 pub(crate) mod remote;
 pub(crate) mod restart;
 pub(crate) mod restore;

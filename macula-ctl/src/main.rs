@@ -23,6 +23,7 @@ mod reexec;
 mod scratch_dir;
 mod signals;
 mod socket_discovery;
+mod spelling;
 mod stderr;
 mod sys;
 mod target;
@@ -54,6 +55,7 @@ fn main() -> ExitCode {
         let terminated = signals::terminated_early();
         let cli = Cli::read();
         output::set_format(cli.global.output);
+        spelling::init(&cli);
         tokio::select! {
             outcome = run(cli) => outcome,
             // 128 + SIGTERM, as a shell would report it.
@@ -107,7 +109,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Dev(args) => dev::dev(args).await,
         Command::Stop(args) => stop::stop(&args, global).await,
         Command::Restart => commands::restart::restart(&node().await?).await,
-        Command::Status => inspect::status(&node().await?).await,
+        Command::Status { name: Some(name) } => commands::sites::status(&node().await?, &name).await,
+        Command::Status { name: None } => inspect::status(&node().await?).await,
         Command::Health(args) => health::health(&args, global).await,
         Command::Check(args) => check::check(&args, global).await,
         Command::Trace(command) => commands::trace::trace(&node().await?, command).await,
@@ -143,6 +146,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         Command::Sites(args) => commands::sites::sites(&node().await?, args).await,
         Command::Fleet(command) => commands::fleet::fleet(global, command).await,
         Command::Forward(args) => commands::forward::forward(&node().await?, &args).await,
+        Command::Ssh(args) => commands::sites::ssh(&node().await?, &args).await,
+        Command::History(args) => commands::readings::print(&node().await?, args).await,
         Command::Outbox(args) => durable::outbox(&node().await?, args).await,
         Command::Call(args) => calls::call(&node().await?, &args).await,
         Command::Serve(args) => serve::serve(&node().await?, args).await,
@@ -172,7 +177,8 @@ async fn run(cli: Cli) -> Result<(), CliError> {
         }
         Command::Metrics(args) => health::metrics(&node().await?, &args).await,
         Command::Context(command) => manage::context(&command).await,
-        Command::Completions { shell } => generate::completions(shell),
+        Command::Completions { shell, line } if line.is_empty() => generate::completions(shell),
+        Command::Completions { line, .. } => commands::sites::complete(&line).await,
         Command::Man { directory } => generate::man(&directory),
     }
 }

@@ -10,8 +10,9 @@ pub(super) const PREFIX: &str = "MACULA_";
 const SEEDS_ALIAS: &str = "MACULA_SEEDS";
 
 /// Variables that are not keys, but are used by `macula_ctl`, its child processes or this project's tests.
-const RESERVED: [&str; 9] = [
+const RESERVED: [&str; 10] = [
     "NODE",
+    "SLASHES",
     "CALLER",
     "CALLER_USER",
     "LOCK_TOKEN",

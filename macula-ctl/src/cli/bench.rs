@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::values::{canonical_topic, size_within, wait};
+use super::values::{canonical_topic, procedure, size_within, wait};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
@@ -84,7 +84,7 @@ pub(crate) struct Rpc {
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(crate) providers: u32,
     /// Call this existing procedure instead of starting providers
-    #[arg(long, value_name = "NAME", conflicts_with = "providers")]
+    #[arg(long, value_name = "NAME", conflicts_with = "providers", value_parser = procedure)]
     pub(crate) procedure: Option<String>,
     /// Total number of calls across all callers
     #[arg(long, default_value = "20000", value_name = "N")]

@@ -8,7 +8,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 
 use super::Cli;
-use super::help::{EXIT_CODES, Topic};
+use super::help::{EXIT_CODES, Topic, is_list_requested};
 
 fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
@@ -32,7 +32,7 @@ fn inline_commands_in_docs_parse() {
             // Stop at shell redirections and pipes.
             let words = command.split_whitespace().take_while(|word| !matches!(*word, ">" | "<" | "|"));
             let words: Vec<String> = words.map(str::to_owned).collect();
-            if Topic::requested_in(&words).is_some() {
+            if Topic::requested_in(&words).is_some() || is_list_requested(&words) {
                 continue;
             }
             let Err(error) = Cli::try_parse_from(words) else { continue };

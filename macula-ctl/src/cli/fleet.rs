@@ -40,6 +40,7 @@ pub(crate) enum FleetCommand {
     /// Let the next board with a site's name take over that site, which retires the old board
     Replace {
         /// Name of the site
+        #[arg(value_name = "SITE")]
         name: String,
         /// Keep the site's board after all
         #[arg(long)]

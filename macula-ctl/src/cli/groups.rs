@@ -1,4 +1,4 @@
-//! Arguments of `log`, `raft`, `election` and `lock`.
+//! Arguments of `log`, `history`, `raft`, `election` and `lock`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use macula_console::api::WrittenTime;
 
 use super::RealmArg;
-use super::values::{age, canonical_topic, duration, path, size, text, wait};
+use super::values::{age, duration, path, size, text, wait};
 
 /// Name and realm of an election or log.
 #[derive(Debug, Args)]
@@ -98,7 +98,7 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         named: Named,
         /// Topic or pattern, e.g. home.*.light or home/+/light; `#` matches zero or more segments
-        #[arg(value_parser = canonical_topic)]
+        #[arg(value_parser = text)]
         pattern: String,
     },
     /// List the captures
@@ -127,8 +127,28 @@ pub(crate) struct LogHistory {
     #[command(flatten)]
     pub(crate) named: Named,
     /// Topic or pattern
-    #[arg(value_parser = canonical_topic, default_value = "#")]
+    #[arg(value_parser = text, default_value = "#")]
     pub(crate) pattern: String,
+    #[command(flatten)]
+    pub(crate) options: HistoryOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct History {
+    /// Name of a site, or a topic or pattern such as sites/+/meter
+    #[arg(value_name = "SITE|PATTERN", value_parser = text, default_value = "#")]
+    pub(crate) subject: String,
+    /// Log to read [default: `readings`, or else the only log]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) log: Option<String>,
+    #[command(flatten)]
+    pub(crate) scope: RealmArg,
+    #[command(flatten)]
+    pub(crate) options: HistoryOptions,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct HistoryOptions {
     /// Omit messages that were published earlier
     #[arg(long, value_name = "TIME")]
     pub(crate) since: Option<WrittenTime>,

@@ -4,22 +4,62 @@ use clap::builder::Styles;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command};
 
-/// Headings and commands of the main help, in display order. The descriptions come from clap.
-const GROUPS: [(&str, &[&str]); 9] = [
+/// The daily jobs that `--help` shows: headings, with commands and their purposes.
+const OVERVIEW: [(&str, &[(&str, &str)]); 2] = [
     (
-        "Everyday commands",
-        &["start", "dev", "stop", "status", "members", "console", "publish", "subscribe", "call", "serve"],
+        "Sites and devices",
+        &[
+            ("sites", "List the sites and their problems"),
+            ("status [SITE]", "Show the state of this node or of a site"),
+            ("history [SITE]", "Print recorded readings, e.g. --since yesterday"),
+            ("ssh, forward", "Log in to a site, or reach another of its services"),
+            ("fleet, invite", "Set up the server, add sites and change their settings"),
+            ("clients, user", "List the connected devices, or add a login for one"),
+            ("console", "Open the web console"),
+        ],
     ),
     (
+        "Applications",
+        &[
+            ("start, stop, dev", "Run a node, or a local test mesh"),
+            ("publish, subscribe", "Send and receive messages, e.g. on home/+/light"),
+            ("retained", "Show the latest values of topics"),
+            ("call, serve", "Call and provide procedures"),
+            ("health, trace", "Find out what is wrong, or why a message is missing"),
+        ],
+    ),
+];
+
+const OVERVIEW_FOOTER: &str = "
+Options: --node NAME, --site SITE, --output json, --slashes, --version
+`macula_ctl help commands` lists all commands, and `help COMMAND` explains one.";
+
+/// Headings and commands of `help commands`, in display order. The descriptions come from clap.
+const GROUPS: [(&str, &[&str]); 9] = [
+    ("Sites", &["sites", "status", "history", "ssh", "forward", "fleet", "console"]),
+    (
         "Topics and procedures",
-        &["retained", "durable", "outbox", "subscriptions", "registrations", "providers", "survey", "plugin"],
+        &[
+            "publish",
+            "subscribe",
+            "call",
+            "serve",
+            "retained",
+            "durable",
+            "outbox",
+            "subscriptions",
+            "registrations",
+            "providers",
+            "survey",
+            "plugin",
+        ],
     ),
     ("Shared state and coordination", &["state", "lock", "election", "log", "raft"]),
     (
         "Nodes and membership",
         &[
-            "nodes", "sites", "fleet", "join", "leave", "seeds", "tags", "config", "restart", "backup",
-            "restore", "resume", "forward",
+            "start", "dev", "stop", "nodes", "members", "join", "leave", "seeds", "tags", "config",
+            "restart", "backup", "restore", "resume",
         ],
     ),
     ("Security", &["mesh", "invite", "cert", "authz", "token"]),
@@ -30,7 +70,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// Width of the name column in the lists of commands and topics.
-const NAME_WIDTH: usize = 13;
+const NAME_WIDTH: usize = 18;
 
 /// A page that is printed by `macula_ctl help NAME`.
 pub(super) struct Topic {
@@ -92,7 +132,10 @@ other output has already started.
 `completions` and `metrics` only print text, and `lock run` leaves stdout to its program.
 
 Tables and plain text escape control characters. JSON contains the text unchanged, and `call --raw`
-writes the result as raw bytes. Set NO_COLOR to disable colours.";
+writes the result as raw bytes. Set NO_COLOR to disable colours.
+
+Topics are printed with dots. `--slashes` or MACULA_SLASHES=1 prints them as MQTT does, in tables and
+in the messages of every format. In a terminal, a pattern with slashes does the same for plain text.";
 
 const DURATIONS: &str = "\
 Write durations with a unit, e.g. 500ms, 10s, 1m30s or 30d. A bare number means seconds in options,
@@ -106,11 +149,19 @@ impl Topic {
     }
 }
 
+/// Returns whether a command line asks for the list of all commands.
+pub(super) fn is_list_requested(arguments: &[String]) -> bool {
+    matches!(arguments, [.., help, name] if help == "help" && matches!(&**name, "commands" | "all"))
+}
+
 /// Adds the list of help topics to the error for `help NAME` with an unknown name.
 pub(super) fn suggest_topics(error: &mut clap::Error, arguments: &[String]) {
     if matches!(arguments, [.., help, _name] if help == "help") {
         let names: Vec<_> = TOPICS.iter().map(|topic| topic.name).collect();
-        let tip = format!("the help topics are {}; `macula_ctl help` lists the commands", names.join(", "));
+        let tip = format!(
+            "the help topics are {}; `macula_ctl help commands` lists the commands",
+            names.join(", ")
+        );
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
 }
@@ -125,8 +176,25 @@ pub(super) fn all_topics() -> String {
     TOPICS.each_ref().map(|topic| topic.text).join("\n\n")
 }
 
-/// Builds the template of the main help, since clap can only list subcommands under a single heading.
-pub(super) fn main_help_template(command: &Command) -> String {
+/// Builds the template of `--help`, which fits on one screen.
+pub(super) fn overview_template(styles: &Styles) -> String {
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (title, jobs) in OVERVIEW {
+        template += &heading(styles, title);
+        for (commands, purpose) in jobs {
+            template += &entry(styles, commands, purpose);
+        }
+    }
+    template + OVERVIEW_FOOTER
+}
+
+/// Returns the text of `help commands`.
+pub(super) fn command_list(command: &Command) -> String {
+    command.clone().help_template(list_template(command)).render_help().to_string()
+}
+
+/// Builds the template of `help commands`, since clap can only list subcommands under a single heading.
+fn list_template(command: &Command) -> String {
     let styles = command.get_styles();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
@@ -174,14 +242,26 @@ mod tests {
     }
 
     #[test]
-    fn main_help_lists_commands_options_and_topics() {
-        let help = Cli::definition().render_help().to_string();
+    fn overview_fits_on_one_screen_and_names_existing_commands() {
+        let mut definition = Cli::definition();
+        let help = definition.render_long_help().to_string();
+        assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() < 80), "{help}");
+        for (commands, _) in OVERVIEW.iter().flat_map(|(_, jobs)| *jobs) {
+            for name in commands.trim_end_matches(" [SITE]").split(", ") {
+                assert!(definition.find_subcommand(name).is_some() && help.contains(name), "{name}");
+            }
+        }
+    }
+
+    #[test]
+    fn full_list_has_all_commands_options_and_topics() {
+        let help = command_list(&Cli::definition());
         let first_words: Vec<_> = help.lines().filter_map(|line| line.split_whitespace().next()).collect();
         let commands = GROUPS.iter().flat_map(|(_, names)| names.iter().copied());
         for name in commands.chain(TOPICS.iter().map(|topic| topic.name)) {
             assert!(first_words.contains(&name), "`{name}` is missing:\n{help}");
         }
-        assert!(help.contains("Everyday commands:\n  start          Run a node"), "{help}");
+        assert!(help.contains("Sites:\n  sites               List every"), "{help}");
         assert!(help.contains("--output") && !help.contains("SIGHUP"), "{help}");
     }
 

@@ -1,11 +1,11 @@
-//! Arguments of `sites` and `forward`.
+//! Arguments of `sites`, `ssh` and `forward`.
 
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 
-use super::values::{duration, pair};
+use super::values::{duration, pair, text};
 
 #[derive(Debug, Args)]
 pub(crate) struct SitesArgs {
@@ -20,6 +20,15 @@ pub(crate) struct SitesArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SitesCommand {
+    /// List the sites, as `sites` alone does
+    #[command(alias = "ls")]
+    List {
+        /// Show the sites' last answers, instead of asking the live ones
+        #[arg(long)]
+        cached: bool,
+        #[command(flatten)]
+        filter: SiteFilter,
+    },
     /// Retire a site, even one that is long gone
     ///
     /// Revokes its certificate, removes it from the list, ends its MQTT sessions, and deletes its durable subscriptions
@@ -48,7 +57,7 @@ pub(crate) struct SiteFilter {
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = pair)]
     pub(crate) tags: Vec<(String, String)>,
     /// Select the sites that have one of these names; a final `*` matches any ending
-    #[arg(long = "name", value_name = "NAME", value_delimiter = ',')]
+    #[arg(long = "name", value_name = "SITE", value_delimiter = ',')]
     pub(crate) names: Vec<String>,
     /// Select the sites that are in one of these states
     #[arg(long = "state", value_name = "STATE", value_delimiter = ',')]
@@ -113,4 +122,14 @@ pub(crate) struct Forward {
     /// Forward standard input and output instead, as OpenSSH's `ProxyCommand` needs
     #[arg(long, conflicts_with = "port")]
     pub(crate) stdio: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Ssh {
+    /// Name under which the site offers its SSH server
+    #[arg(long, value_name = "NAME", default_value = "ssh")]
+    pub(crate) service: String,
+    /// Site, given by name or id. The words after it go to `ssh`: its options, and a command to run
+    #[arg(value_name = "[USER@]SITE", required = true, trailing_var_arg = true, value_parser = text)]
+    pub(crate) words: Vec<String>,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::RealmArg;
-use super::values::{canonical_topic, duration, pair, text};
+use super::values::{canonical_topic, duration, pair, procedure, text};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TraceCommand {
@@ -40,6 +40,7 @@ pub(crate) struct TracePublish {
 #[derive(Debug, Args)]
 pub(crate) struct TraceCall {
     /// Procedure to call
+    #[arg(value_parser = procedure)]
     pub(crate) procedure: String,
     /// Arguments as JSON or plain text; `-` reads them from stdin
     #[arg(default_value = "null", value_parser = text)]

@@ -4,13 +4,13 @@ use clap::ValueEnum as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use macula::mesh::Ticket;
 
-use super::help::{Topic, suggest_topics};
-use super::values;
+use super::help::{Topic, command_list, is_list_requested, suggest_topics};
+use super::{tips, values};
 use crate::error::CliError;
 use crate::output::{self, Format};
 
 /// Prints the requested help or a usage error, and exits. With `-o json`, the error is also printed as JSON.
-pub(super) fn refuse(mut error: clap::Error) -> ! {
+pub(super) fn refuse(mut error: clap::Error, definition: &clap::Command) -> ! {
     if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue) {
         let Ok(typed) = values::text(value);
         error.insert(ContextKind::InvalidValue, ContextValue::String(typed));
@@ -19,6 +19,9 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
         let arguments: Vec<_> = std::env::args_os().map(|text| text.to_string_lossy().into_owned()).collect();
         // To clap, a help topic is an unknown subcommand.
         if error.kind() == ErrorKind::InvalidSubcommand {
+            if is_list_requested(&arguments) {
+                std::process::exit(output::print(command_list(definition).trim_end()).map_or(1, |()| 0));
+            }
             if let Some(topic) = Topic::requested_in(&arguments) {
                 std::process::exit(output::print(topic.text).map_or(1, |()| 0));
             }
@@ -29,11 +32,12 @@ pub(super) fn refuse(mut error: clap::Error) -> ! {
         {
             hide_password(&mut error);
         }
+        let tip = tips::add(&mut error, definition, &arguments);
         let rendered = error.to_string();
         // clap appends the usage summary after a blank line.
         let message =
             rendered.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().to_owned();
-        let failure = CliError::usage(message, "see --help for usage");
+        let failure = CliError::usage(message, tip.as_deref().unwrap_or("see --help for usage"));
         output::set_format(format_in(&arguments));
         output::failed(&failure);
         if Ticket::redact(&rendered) != rendered {

@@ -54,6 +54,11 @@ pub(super) fn canonical_topic(typed: &str) -> Result<String, Infallible> {
     text(typed).map(|topic| canonical(&topic).into_owned())
 }
 
+/// Converts a procedure name with slashes to its canonical spelling.
+pub(super) fn procedure(typed: &str) -> Result<String, Infallible> {
+    if typed.contains('/') { canonical_topic(typed) } else { Ok(typed.into()) }
+}
+
 /// Parses a `NAME=VALUE` header or tag. The node validates the contents.
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;

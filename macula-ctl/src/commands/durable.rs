@@ -21,6 +21,7 @@ use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Format, Row, count, size, span};
 use crate::signals;
+use crate::spelling::spelled;
 
 /// Maximum number of messages per request, and therefore of messages that repeat if the command is killed.
 const BATCH_MESSAGES: u64 = 256;
@@ -223,7 +224,7 @@ impl Row for OutboxRow<'_> {
 impl Row for Backlog {
     fn cells(&self) -> Vec<Cell> {
         let mut cells = identity_cells(self);
-        cells.push(("pattern", self.patterns.join(" ")));
+        cells.push(("pattern", self.patterns.iter().map(|it| spelled(it)).collect::<Vec<_>>().join(" ")));
         cells.push(("filter", self.filter.clone().unwrap_or_else(|| "-".into())));
         cells.push(("expiry", span(self.expiry_s)));
         cells.extend(queue_cells(self));

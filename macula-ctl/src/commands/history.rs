@@ -1,26 +1,30 @@
 //! `log history`: prints captured messages by topic and time.
 
 use macula::pubsub::UnixMillis;
+use macula::pubsub::spelling::canonical;
 use macula_console::api::latest::LogEntry;
 use macula_console::api::{CSV_HEADER, History, MessageTime, csv_row, format_time};
 use serde::Serialize;
 
 use super::messages::{query, shown};
-use crate::cli::LogHistory;
+use crate::cli::{HistoryOptions, LogHistory};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row};
+use crate::spelling;
 
 #[derive(Serialize)]
 struct Captured(LogEntry);
 
 /// Prints the messages page by page, since they may not fit in memory.
 pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliError> {
-    if args.csv && !output::is_human_readable() {
+    let HistoryOptions { since, until, csv } = args.options;
+    if csv && !output::is_human_readable() {
         return Err(CliError::usage("--csv and --output select different formats", "leave one of them out"));
     }
-    let mut path = format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&args.pattern));
-    for (name, time) in [("since", args.since), ("until", args.until)] {
+    let mut path =
+        format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&canonical(&args.pattern)));
+    for (name, time) in [("since", since), ("until", until)] {
         path.extend(time.map(|time| format!("&{name}={}", format_time(time.at))));
         if let Some(note) = time.and_then(|time| time.note(&format!("--{name}"))) {
             output::say(&format!("note: {note}"));
@@ -31,12 +35,13 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
     let end = page.end;
     let mut table = output::Pages::default();
     let mut is_trimmed = false;
-    if args.csv {
+    if csv {
         output::write(CSV_HEADER.as_bytes())?;
     }
     loop {
+        page.entries.iter_mut().for_each(spelling::apply_to_entry);
         let rows: Vec<Captured> = page.entries.into_iter().map(Captured).collect();
-        if args.csv {
+        if csv {
             output::write(rows.iter().map(Captured::to_csv).collect::<Result<String, _>>()?.as_bytes())?;
         } else {
             table.add(&rows)?;
@@ -56,7 +61,7 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
             is_trimmed = true;
         }
     }
-    if !args.csv {
+    if !csv {
         table.end()?;
     }
     if is_trimmed {

@@ -21,6 +21,7 @@ use crate::context::{self, Running};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count, micros, span};
 use crate::socket_discovery;
+use crate::spelling::spelled;
 
 /// Maximum number of seeds listed by `status`.
 const SEEDS_SHOWN: usize = 5;
@@ -308,7 +309,7 @@ impl Row for Subscription {
         vec![
             ("id", self.id.to_string()),
             ("realm", self.realm.clone()),
-            ("pattern", self.pattern.clone()),
+            ("pattern", spelled(&self.pattern)),
             ("group", self.group.clone().unwrap_or_default()),
             ("filter", self.filter.clone().unwrap_or_default()),
             ("queued", self.queued.to_string()),
@@ -322,7 +323,7 @@ impl Row for Tree {
     fn cells(&self) -> Vec<Cell> {
         let short_ids = |ids: &[String]| ids.iter().map(|id| short(id)).collect::<Vec<_>>().join("\n");
         vec![
-            ("pattern", self.pattern.clone()),
+            ("pattern", spelled(&self.pattern)),
             ("realm", self.realm.clone()),
             ("pushes to", short_ids(&self.eager)),
             ("announces to", short_ids(&self.lazy)),
@@ -335,7 +336,7 @@ impl Row for Tree {
 impl Row for Registration {
     fn cells(&self) -> Vec<Cell> {
         vec![
-            ("procedure", self.procedure.clone()),
+            ("procedure", spelled(&self.procedure)),
             ("realm", self.realm.clone()),
             ("in flight", self.in_flight.to_string()),
             ("limit", self.concurrency_max.to_string()),

@@ -21,7 +21,7 @@ use crate::cli::{LogCommand, Named, RealmArg};
 use crate::client::{Client, await_with_notice};
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
-use crate::signals;
+use crate::{signals, spelling};
 
 /// Number of deleted entries from which `log retain` asks for confirmation.
 const CONFIRM_ENTRIES: u64 = 100;
@@ -94,7 +94,8 @@ struct Entry {
 
 impl Entry {
     /// Wraps `entry` and advances the expected offset `next`. Prints a note if entries were skipped.
-    fn after(next: &mut Option<u64>, entry: LogEntry) -> Self {
+    fn after(next: &mut Option<u64>, mut entry: LogEntry) -> Self {
+        spelling::apply_to_entry(&mut entry);
         let expected = next.replace(entry.offset + 1).unwrap_or(entry.offset);
         let skipped = entry.offset.checked_sub(expected).filter(|skipped| *skipped > 0);
         if let Some(skipped) = skipped {

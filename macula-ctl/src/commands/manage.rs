@@ -107,8 +107,22 @@ pub(crate) async fn log(client: &Client, level: Option<String>) -> Result<(), Cl
             "`macula_ctl log debug` changes the level, `macula_ctl log list` lists the logs",
         )
     })?;
-    let _: Value = client.send(Method::PUT, "/v1/log", &SetValue { value: level.clone() }).await?;
+    match client.send::<Value>(Method::PUT, "/v1/log", &SetValue { value: level.clone() }).await {
+        Err(CliError::Node(mut info)) if is_log_name(&level) => {
+            info.hint = Some(format!(
+                "`macula_ctl log history {level}` prints the messages in a log, and `macula_ctl --site {level} logs` \
+                 a site's own log"
+            ));
+            return Err(CliError::Node(info));
+        }
+        outcome => drop(outcome?),
+    }
     output::done(&json!({ "level": level }), &format!("log level: {level}"))
+}
+
+/// Returns whether the argument of `log` could be a name, and is no level.
+fn is_log_name(word: &str) -> bool {
+    word.parse::<macula::Name>().is_ok() && word.parse::<tracing::level_filters::LevelFilter>().is_err()
 }
 
 pub(crate) async fn context(command: &ContextCommand) -> Result<(), CliError> {

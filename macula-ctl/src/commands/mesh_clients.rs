@@ -11,6 +11,7 @@ use crate::cli::GatewayScope;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Format, Row, count};
+use crate::spelling::spelled;
 
 const ROUTE: &str = "/v1/gateways/clients";
 
@@ -94,7 +95,7 @@ impl Row for Subscribed<'_> {
             ("gateway", name_or_prefix(self.node)),
             ("user", self.user.to_owned()),
             ("client", self.client.to_owned()),
-            ("pattern", self.pattern.pattern.clone()),
+            ("pattern", spelled(&self.pattern.pattern)),
             ("qos", self.pattern.qos.to_string()),
             ("group", self.pattern.group.clone().unwrap_or_default()),
             ("mqtt filter", self.pattern.filter.clone().unwrap_or_default()),

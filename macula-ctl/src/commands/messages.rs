@@ -23,6 +23,7 @@ use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, count};
 use crate::signals;
+use crate::spelling::spelled;
 
 /// Maximum size of a message read from stdin, which is the highest limit that a node can have.
 const INPUT_BYTES_MAX: usize = macula::pubsub::LARGE_PAYLOAD_BYTES_MAX;
@@ -217,7 +218,7 @@ pub(super) async fn spelling_for(client: &Client, pattern: &str) -> Spelling {
 }
 
 pub(super) fn print_message(mut message: Message, spelling: Spelling) -> Result<(), CliError> {
-    message.topic = spelling.apply(&message.topic).into_owned();
+    message.topic = spelled(&spelling.apply(&message.topic));
     output::next(&message, || line(&message))
 }
 

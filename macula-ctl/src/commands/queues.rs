@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::Method;
-use macula::pubsub::spelling::readable;
+use macula::pubsub::spelling::{canonical, readable};
 use macula_console::api::latest::{Job, JobBatch};
 use macula_console::api::{
     Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, ErrorCode, Group, OpenConsumer,
@@ -24,6 +24,7 @@ use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
 use crate::signals;
+use crate::spelling::{apply_to_entry, spelled};
 
 const SETTLE_ROUTE: &str = "/v1/logs/consumers/settle";
 
@@ -40,9 +41,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) async fn capture(client: &Client, named: Named, pattern: String) -> Result<(), CliError> {
+    let pattern = canonical(&pattern).into_owned();
     let body = StartCapture { log: named.name, realm: named.scope.realm.clone(), pattern };
     let _: Value = client.send(Method::POST, "/v1/logs/captures", &body).await?;
-    output::done(&body, &format!("capturing {} into log {}", readable(&body.pattern), body.log))?;
+    output::done(&body, &format!("capturing {} into log {}", spelled(&readable(&body.pattern)), body.log))?;
     if let Some(cause) = ineffective(&readable(&body.pattern)) {
         output::say(&format!("warning: the log will probably stay empty, because {cause}"));
     }
@@ -66,7 +68,7 @@ fn ineffective(pattern: &str) -> Option<&'static str> {
     } else if filter.starts_with("$share/") {
         Some("`$share` has a meaning only for MQTT clients")
     } else {
-        filter.split('/').any(|level| level == "*").then_some("`*` is no wildcard between slashes: use `+`")
+        None
     }
 }
 
@@ -190,7 +192,7 @@ impl Worker<'_> {
                 max: Some(left.min(batch_entries)),
                 wait_ms: Some(millis(POLL_WAIT)),
             };
-            let batch: JobBatch = self.post("/v1/logs/consumers/pull", &pull).await?;
+            let mut batch: JobBatch = self.post("/v1/logs/consumers/pull", &pull).await?;
             if batch.missed > 0 {
                 output::say(&format!("gap: {} deleted before processing", count(batch.missed, "entry")));
             }
@@ -206,7 +208,10 @@ impl Worker<'_> {
             };
             let Unreported { settle, processed } = unreported.insert(Unreported { settle, processed: 0 });
             let mut is_done = true;
-            for job in &batch.jobs {
+            for job in &mut batch.jobs {
+                if self.program.is_none() {
+                    apply_to_entry(&mut job.entry);
+                }
                 is_done &= self.process(job).await?;
                 *processed += usize::from(is_done);
             }
@@ -269,7 +274,7 @@ impl Row for Capture {
         };
         vec![
             ("log", self.log.clone()),
-            ("pattern", self.pattern.clone()),
+            ("pattern", spelled(&self.pattern)),
             ("node", node),
             ("stored", self.stored.to_string()),
             ("missed", self.missed.to_string()),
@@ -297,7 +302,7 @@ mod tests {
 
     #[test]
     fn captures_without_effect_are_recognized() {
-        assert!(["$SYS.#", "$share.g.m.#", "m/*/a"].iter().all(|it| ineffective(it).is_some()));
+        assert!(["$SYS.#", "$share.g.m.#"].iter().all(|it| ineffective(it).is_some()));
         assert!(["m.*.a", "m/+/a", "$SYS.broker.connection.#"].iter().all(|it| ineffective(it).is_none()));
     }
 }

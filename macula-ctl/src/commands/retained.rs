@@ -15,6 +15,7 @@ use crate::cli;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Format, Pages, Row};
+use crate::spelling::spelled;
 
 pub(crate) async fn publish(client: &Client, message: &Publish) -> Result<(), CliError> {
     let sent: Sent<Retained> = client.send(Method::POST, "/v1/publish-retained", message).await?;
@@ -71,7 +72,7 @@ async fn look_up(
     let path = format!("/v1/retained?pattern={}{realm}&defer=true", query(pattern));
     let mut found: RetainedFound = client.get(&path).await?;
     for value in &mut found.values {
-        value.topic = spelling.apply(&value.topic).into_owned();
+        value.topic = spelled(&spelling.apply(&value.topic));
     }
     Ok(found)
 }

@@ -19,6 +19,7 @@ use super::messages::query;
 use super::program::{Caller, Program};
 use crate::client::Client;
 use crate::error::CliError;
+use crate::spelling::spelled;
 use crate::{cli, output, signals};
 
 /// Time after the call's deadline at which the program is killed, in case the node sends no cancellation.
@@ -53,7 +54,7 @@ pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliEr
             event = events.next::<ServeEvent>() => match event {
                 Ok(Some(event)) => {
                     if let ServeEvent::Registered { procedure, .. } = &event {
-                        output::say(&format!("serving {procedure}; press Ctrl-C to stop"));
+                        output::say(&format!("serving {}; press Ctrl-C to stop", spelled(procedure)));
                         if !output::is_human_readable() {
                             output::line(&json!({ "event": "registered", "procedure": procedure }))?;
                         }

@@ -1,8 +1,11 @@
 //! `sites`: lists and retires the enrolled nodes.
 
+mod complete;
 mod export;
 mod filter;
 mod run;
+mod ssh;
+mod status;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +13,9 @@ use hyper::Method;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula_console::api::{RetireSite, SettingsState, Site, SiteRetired};
 
+pub(crate) use self::complete::complete;
+pub(crate) use self::ssh::ssh;
+pub(crate) use self::status::status;
 use super::messages::query;
 use super::{ids, names};
 use crate::cli::{SiteFilter, SitesArgs, SitesCommand};
@@ -29,6 +35,7 @@ pub(crate) async fn sites(client: &Client, args: SitesArgs) -> Result<(), CliErr
             "options before the subcommand select no sites for it",
             "put them after it, as in `macula_ctl sites run --tag zone=north health`",
         )),
+        Some(SitesCommand::List { cached, filter }) => list(client, &filter, cached || args.cached).await,
         Some(SitesCommand::Run(args)) => run::run(client, &args).await,
         Some(SitesCommand::Export(args)) => export::export(client, &args).await,
         Some(SitesCommand::Retire { name, yes }) => retire(client, &name, yes).await,

@@ -8,6 +8,7 @@ use crate::cli::RealmArg;
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count};
+use crate::spelling::spelled;
 
 /// A subscription or procedure, with the node it belongs to.
 #[derive(Serialize)]
@@ -50,7 +51,7 @@ impl Row for Found {
         let NodeEntry { name, filter, group, waiting, lost } = entry;
         let about = [filter.as_ref(), group.as_ref(), Some(description).filter(|text| !text.is_empty())];
         vec![
-            ("name", name.clone()),
+            ("name", spelled(name)),
             ("kind", if *procedure { "procedure" } else { "subscription" }.to_owned()),
             ("node", short(&self.node)),
             ("waiting", waiting.to_string()),

@@ -16,6 +16,7 @@ use crate::cli::{self, TraceCommand};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Row, micros};
+use crate::spelling::spelled;
 
 pub(crate) async fn trace(client: &Client, command: TraceCommand) -> Result<(), CliError> {
     let progress = super::progress("tracing");
@@ -142,7 +143,7 @@ impl Row for TracedPlugin {
     fn cells(&self) -> Vec<Cell> {
         vec![
             ("plugin", self.name.clone()),
-            ("input", format!("{} {}", self.option, self.pattern)),
+            ("input", format!("{} {}", self.option, spelled(&self.pattern))),
             ("nodes", self.status.clone()),
         ]
     }
@@ -171,7 +172,7 @@ impl Row for Found<'_> {
         };
         vec![
             ("node", names::short(&node.id)),
-            ("has", name.clone()),
+            ("has", spelled(name)),
             ("realm", realm.clone()),
             ("filter", filter.clone().unwrap_or_default()),
             ("waiting", waiting.to_string()),

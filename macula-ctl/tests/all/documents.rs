@@ -6,7 +6,7 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 22] = [
+const OTHERS: [(&str, &str); 23] = [
     ("fleet-init", "deploys a policy, and is tested with sites"),
     ("import-mosquitto", "needs a broker's files, and is tested with them"),
     ("start", "one line when ready, which every test reads"),
@@ -19,6 +19,7 @@ const OTHERS: [(&str, &str); 22] = [
     ("log-tail", "a line for each entry"),
     ("state-watch", "a line for each change"),
     ("lock-run", "stdout belongs to the program"),
+    ("ssh", "stdout belongs to OpenSSH"),
     ("forward", "a line once it listens"),
     ("sites-run", "needs sites, and is tested with them"),
     ("sites-export", "the formats of other programs"),
@@ -72,6 +73,7 @@ const COMMANDS: &[&str] = &[
     "authz deploy none.toml",
     "authz withdraw",
     "sites",
+    "sites list",
     "sites retire none",
     "backup node.tar --force",
     "restore --check node.tar",
@@ -88,6 +90,7 @@ const COMMANDS: &[&str] = &[
     "log retain notes --entries 10",
     "log capture notes a.b",
     "log history notes",
+    "history",
     "log captures",
     "log stop-capture notes",
     "log consumers",

@@ -31,6 +31,8 @@ mod docs;
 mod documents;
 mod durable;
 mod events;
+#[cfg(target_os = "linux")]
+mod everyday;
 mod exactly_once;
 mod fanout;
 mod faults;

@@ -49,7 +49,7 @@ syntax() {
         elif [[ $line =~ $subcommand && ${BASH_REMATCH[1]} != help ]]; then
             syntax "$@" "${BASH_REMATCH[1]}"
         fi
-    done < <("$ctl" "$@" -h)
+    done < <({ [[ $# -eq 0 ]] && "$ctl" help commands 2>/dev/null; } || "$ctl" "$@" -h)
     return 0
 }
 syntax | sed 's/^ //; /^$/d' | LC_ALL=C sort -u >"$out/commands-$commit.txt"

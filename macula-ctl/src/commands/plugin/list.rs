@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::commands::names;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, one_line, size, span};
+use crate::spelling::spelled;
 
 /// Number of hexadecimal digits of a module's hash that tables show.
 const HASH_CHARS: usize = 12;
@@ -66,7 +67,7 @@ fn details(plugin: &Plugin) -> Vec<(&'static str, String)> {
     facts.push(("deployed by", names::short(&info.deployed_by)));
     facts.push(("inputs", inputs(&info.spec)));
     facts.push(("where", placement(plugin)));
-    facts.extend(info.spec.errors.as_deref().map(|topic| ("errors to", readable(topic).into_owned())));
+    facts.extend(info.spec.errors.as_deref().map(|topic| ("errors to", spelled(&readable(topic)))));
     if !info.spec.settings.is_empty() {
         facts.push(("settings", one_line(&pairs(&info.spec.settings))));
     }
@@ -76,7 +77,8 @@ fn details(plugin: &Plugin) -> Vec<(&'static str, String)> {
 
 /// Describes a plugin's inputs, as in `on raw.# (durable), every 10s`.
 fn inputs(spec: &PluginSpec) -> String {
-    let list = |names: &[String]| names.iter().map(|name| readable(name)).collect::<Vec<_>>().join(" ");
+    let list =
+        |names: &[String]| names.iter().map(|name| spelled(&readable(name))).collect::<Vec<_>>().join(" ");
     let mut parts = Vec::new();
     if !spec.on.is_empty() {
         let mode = match (spec.durable, spec.local) {

@@ -18,13 +18,8 @@ use crate::sys::file::shell_word;
 
 pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), CliError> {
     let all = filter::all(client, !args.filter.problems).await?;
-    let socket = std::path::absolute(client.socket()).map_err(CliError::io("the admin socket"))?;
-    let socket = shell_word(&socket.to_string_lossy());
-    let service = shell_word(&args.service);
-    // OpenSSH expands `%` before it passes the command to a shell.
-    let proxy = |site: &Site| {
-        format!("macula_ctl --node {socket} forward --stdio {} {service}", site.id).replace('%', "%%")
-    };
+    let socket = socket_word(client)?;
+    let proxy = |site: &Site| proxy_command("macula_ctl", &socket, &site.id, &args.service);
     let hosts = args.filter.targets(&all)?.into_iter().map(|site| (host_name(site, &all), site));
     match args.format {
         SitesExportFormat::Ssh => {
@@ -59,6 +54,26 @@ pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), Cl
     }
 }
 
+/// Returns the absolute path of the admin socket, quoted for a shell.
+pub(super) fn socket_word(client: &Client) -> Result<String, CliError> {
+    let socket = std::path::absolute(client.socket()).map_err(CliError::io("the admin socket"))?;
+    Ok(shell_word(&socket.to_string_lossy()))
+}
+
+/// Returns the value of OpenSSH's `ProxyCommand` for a service of the site `id`.
+pub(super) fn proxy_command(program: &str, socket_word: &str, id: &str, service: &str) -> String {
+    let program = shell_word(program);
+    let service = shell_word(service);
+    // OpenSSH expands `%` before it passes the command to a shell.
+    format!("{program} --node {socket_word} forward --stdio {id} {service}").replace('%', "%%")
+}
+
+/// Returns whether a name needs no quotes, and cannot be taken for an option.
+pub(super) fn is_plain_name(name: &str) -> bool {
+    name.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
+}
+
 /// Returns the usual Ansible group of a tag, which is the same for `zone=eu-west` and `zone.eu=west`.
 fn group_name(name: &str, value: &str) -> String {
     format!("tag_{name}_{value}").replace(|it: char| !it.is_alphanumeric(), "_")
@@ -91,15 +106,13 @@ fn ambiguous_groups<'a>(sites: impl Iterator<Item = &'a BTreeMap<String, String>
 }
 
 /// Returns `NAME.macula`. The id stands in for a name that is ambiguous, or could be taken for an option or an id.
-fn host_name(site: &Site, all: &[Site]) -> String {
+pub(super) fn host_name(site: &Site, all: &[Site]) -> String {
     let is_usable = |name: &&str| {
         let is_rival = |other: &Site| {
             let has_name = other.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name));
             other.id != site.id && (has_name || names::id_prefix(&other.id).eq_ignore_ascii_case(name))
         };
-        name.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
-            && !all.iter().filter(|other| other.state != "revoked").any(is_rival)
+        is_plain_name(name) && !all.iter().filter(|other| other.state != "revoked").any(is_rival)
     };
     let name =
         site.name.as_deref().filter(is_usable).map_or_else(|| names::id_prefix(&site.id), str::to_owned);

@@ -23,7 +23,7 @@ use crate::client::Client;
 use crate::commands::names;
 use crate::error::{CliError, Kind};
 use crate::output::{self, Cell, Format, Row, count};
-use crate::signals;
+use crate::{signals, spelling};
 
 /// The result of the command on one site.
 #[derive(Serialize)]
@@ -105,6 +105,7 @@ async fn run_all(
                 let mut command = Command::new(&program);
                 command.arg("--node").arg(client.socket());
                 command.args(["--site", &batch[at].id, "--output", format]).args(&args.command);
+                command.envs(spelling::has_slashes().then_some(("MACULA_SLASHES", "1")));
                 batch[at].result = "interrupted";
                 let finished = execute(command, input.clone(), args.timeout);
                 running.spawn(boxed(async move { (at, finished.await) }));

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 pub(crate) use std::os::fd::AsFd as Pipe;
-use std::os::unix::process::ExitStatusExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::ExitStatus;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
@@ -15,6 +15,11 @@ use super::signal::SignalKind;
 
 /// Whether programs end their lines with CRLF.
 pub(crate) const WRITES_CRLF: bool = false;
+
+/// Replaces this process with a program. Returns only if that fails.
+pub(crate) fn exec(mut program: std::process::Command) -> io::Error {
+    program.exec()
+}
 
 /// Guard for a program's process group, which kills the group when dropped.
 pub(crate) struct ProcessGroup(Option<Pid>);

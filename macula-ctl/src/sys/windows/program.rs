@@ -18,6 +18,14 @@ pub(crate) const DETACH_ADVICE: &str = "start it with `sc start` or `schtasks /r
 /// Exit code of a program that Ctrl-C has terminated.
 const STATUS_CONTROL_C_EXIT: i32 = 0xc000_013a_u32.cast_signed();
 
+/// Runs a program, and exits with its exit code. Returns only if it cannot be started.
+pub(crate) fn exec(mut program: std::process::Command) -> io::Error {
+    match program.status() {
+        Ok(status) => std::process::exit(status.code().unwrap_or(1)),
+        Err(error) => error,
+    }
+}
+
 /// Creates a job whose processes are killed when it is dropped, or when this process ends.
 pub(super) fn kill_on_close_job() -> io::Result<Job> {
     Ok(Job::create_with_limit_info(ExtendedLimitInfo::new().limit_kill_on_job_close())?)

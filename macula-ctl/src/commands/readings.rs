@@ -1,0 +1,62 @@
+//! `history`: chooses the log and the pattern for a site's name or a topic.
+
+use macula_console::api::{ConfigEntry, Log, Site};
+
+use super::{history, logs};
+use crate::cli::{History, LogHistory, Named};
+use crate::client::Client;
+use crate::error::{CliError, Kind};
+use crate::output;
+
+/// The log in which `fleet init` records the sites' messages.
+const DEFAULT_LOG: &str = "readings";
+
+pub(crate) async fn print(client: &Client, args: History) -> Result<(), CliError> {
+    let History { subject, log, scope, options } = args;
+    let of_site = site_pattern(client, &subject).await?;
+    let mut pattern = of_site.unwrap_or(subject);
+    let name = match log {
+        Some(name) => name,
+        None => {
+            let logs = logs::all(client, &scope).await?;
+            if logs.iter().any(|log| log.log == pattern) {
+                std::mem::replace(&mut pattern, "#".into())
+            } else {
+                default_log(&logs)?
+            }
+        }
+    };
+    output::say(&format!("messages on `{pattern}` in log {name}"));
+    history::print(client, &LogHistory { named: Named { name, scope }, pattern, options }).await
+}
+
+/// Returns the pattern of a site's topics, if `name` is the name or the scope of one.
+async fn site_pattern(client: &Client, name: &str) -> Result<Option<String>, CliError> {
+    if name.contains(['/', '#', '*', '+']) {
+        return Ok(None);
+    }
+    let sites: Vec<Site> = client.get("/v1/sites?cached=true").await?;
+    let by_scope = sites.iter().find(|site| site.scope.as_deref() == Some(name));
+    let Some(site) = by_scope.or_else(|| sites.iter().find(|site| site.name.as_deref() == Some(name))) else {
+        return Ok(None);
+    };
+    let prefix: ConfigEntry = client.get("/v1/config/scope.prefix").await?;
+    let prefix = prefix.value.as_str().unwrap_or_default();
+    Ok(Some(format!("{prefix}/{}/#", site.scope.as_deref().unwrap_or(name))))
+}
+
+fn default_log(logs: &[Log]) -> Result<String, CliError> {
+    match logs {
+        [] => Err(CliError::Local {
+            kind: Kind::NotFound,
+            message: "there is no log that this node may read".into(),
+            hint: Some("`macula_ctl log capture readings 'sites/#'` starts recording".into()),
+        }),
+        [only] => Ok(only.log.clone()),
+        _ if logs.iter().any(|log| log.log == DEFAULT_LOG) => Ok(DEFAULT_LOG.into()),
+        _ => Err(CliError::usage(
+            format!("there are several logs, and none is named `{DEFAULT_LOG}`"),
+            "select one with --log; `macula_ctl log captures` shows what each records",
+        )),
+    }
+}
