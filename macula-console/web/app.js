@@ -18,6 +18,7 @@ import { pages } from './pages/index.js';
 
 const banner = h('div', { class: 'banner', role: 'status' });
 const heading = h('h1', { tabindex: -1 });
+const tools = h('div', { class: 'summary' });
 const content = h('div', { class: 'page' });
 const nodeName = h('span', { class: 'name' });
 
@@ -57,11 +58,12 @@ async function openPage() {
     drawTitle();
   };
   title(page?.title ?? 'Page not found');
+  tools.replaceChildren();
   content.replaceChildren(root);
   drawMenu(page?.name, status);
   if (!page) return draw(root, h('p', {}, 'The console has no page ', h('q', {}, name), '. ', h('a', { href: to('overview') }, 'Go to the overview')));
   try {
-    await page.open(root, { path, params, signal, heading: title });
+    await page.open(root, { path, params, signal, heading: title, actions: (...parts) => signal.aborted || draw(tools, ...parts) });
   } catch (error) {
     if (!signal.aborted) root.append(failure(error));
   }
@@ -75,7 +77,7 @@ function drawFrame() {
   document.body.replaceChildren(
     h('a', { class: 'skip', href: '#content', onclick: skip }, 'Skip to content'),
     h('header', { class: 'top' }, menuButton, nodeName), nav,
-    h('div', { class: 'side' }, banner, h('main', { id: 'content' }, siteNotice, heading, content)));
+    h('div', { class: 'side' }, banner, h('main', { id: 'content' }, siteNotice, h('div', { class: 'title' }, heading, tools), content)));
   drawMenu(here().page || pages[0].name, status);
 }
 

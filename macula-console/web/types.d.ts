@@ -24,6 +24,8 @@ export interface Context {
   signal: AbortSignal;
   /** Sets the heading, which defaults to the page's title. */
   heading(...parts: Child[]): void;
+  /** Sets the buttons beside the heading. */
+  actions(...parts: Child[]): void;
 }
 
 export interface Found {
@@ -110,6 +112,7 @@ export interface NewTicket {
   relay_addrs?: string[];
   /** Whether the ticket has no address that works from the internet. */
   private?: boolean;
+  hosts?: string[];
 }
 
 /** A row of the live view `certificates`. */
@@ -573,6 +576,11 @@ export interface FleetSite {
   clients?: number | null;
   lost_messages?: number | null;
   reported_ms: number | null;
+  last_message_ms?: number | null;
+  scope?: string | null;
+  settings?: 'pending' | 'current' | 'refused' | 'rolled_back' | null;
+  settings_problem?: string | null;
+  is_being_replaced?: boolean;
   /** Never set in the live view. */
   error: string | null;
 }
@@ -582,4 +590,35 @@ export interface SiteRetired {
   sessions: number;
   session_messages: number;
   everywhere: boolean;
+}
+
+/** An element of `GET /v1/sites/{site}/devices`. */
+export interface Device {
+  client: Client;
+  last_message_ms: number | null;
+}
+
+/** Response of `GET /v1/fleet/sites/{name}`. The values are TOML. */
+export interface SiteSettings {
+  version: number;
+  settings: Record<string, string>;
+  users: string[];
+}
+
+/** An element of `GET /v1/fleet/boards`. */
+export interface WaitingBoard {
+  id: string;
+  name: string;
+  address: string;
+  asked_ms: number;
+  is_name_taken: boolean;
+}
+
+/** A message from `GET /v1/logs/history`, with the time of its publication. */
+export interface CapturedReading extends Payload {
+  offset: number;
+  topic: string;
+  publisher: string;
+  at_ms: number;
+  isUncertain: boolean;
 }

@@ -35,7 +35,7 @@ export const inviteButton = (access, signal) => button('Invite', () => {
   const content = h('div', { class: 'stack' });
   draw(content, missingKey(access) ?? inviteForm(content));
   openDialog('Invite nodes', content, signal);
-}, { class: 'main' });
+}, { title: 'Create a ticket for nodes without a scope, such as a laptop' });
 
 /** @param {HTMLElement} content the element in which the ticket replaces the form */
 function inviteForm(content) {

@@ -91,7 +91,7 @@ export const post = async (path, body = {}, signal) => (await request('POST', ad
  * @param {unknown} [body]
  * @returns {Promise<any>}
  */
-export const put = async (path, body = {}) => (await request('PUT', address(path), body)).json();
+export const put = async (path, body) => (await request('PUT', address(path), body)).json();
 
 /**
  * @param {string} path

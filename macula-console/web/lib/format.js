@@ -54,6 +54,9 @@ export function duration(ms) {
 /** @param {number} value */
 const two = (value) => String(value).padStart(2, '0');
 
+/** Formats a time's date as `2026-12-21`. @param {number} ms */
+export const day = (ms) => whole(new Date(ms)).split(' ')[0];
+
 /** Formats a date as `2026-12-21 13:45:07`. @param {Date} date */
 const whole = (date) => `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${clock(date)}`;
 
@@ -79,18 +82,23 @@ export function setNodeTime(ms) {
   ahead = ms - Date.now();
 }
 
-/** @param {number} ms */
-const since = (ms) => {
-  const passed = Math.max(0, Date.now() + ahead - ms);
-  return passed < 1000 ? 'now' : duration(passed < 60_000 ? Math.floor(passed / 1000) * 1000 : passed);
+/** Returns the time by the node's clock. */
+export const nodeNow = () => Date.now() + ahead;
+
+/** @param {number} ms @param {string} [suffix] */
+const since = (ms, suffix = '') => {
+  const passed = Math.max(0, nodeNow() - ms);
+  if (passed < 1000) return suffix ? `a moment${suffix}` : 'now';
+  return duration(passed < 60_000 ? Math.floor(passed / 1000) * 1000 : passed) + suffix;
 };
 
 /**
  * Renders the time elapsed since `ms` and updates it every second.
  * @param {number} ms milliseconds since the Unix epoch, by the node's clock
+ * @param {string} [suffix] such as ` ago`
  */
-export const ago = (ms) =>
-  h('time', { datetime: new Date(ms).toISOString(), title: whole(new Date(ms)), 'data-ago': ms }, since(ms));
+export const ago = (ms, suffix) =>
+  h('time', { datetime: new Date(ms).toISOString(), title: whole(new Date(ms)), 'data-ago': ms, 'data-suffix': suffix }, since(ms, suffix));
 
 /** @param {number} ms */
 const left = (ms) => {
@@ -109,8 +117,8 @@ export const remaining = (ms) =>
 window.setInterval(() => {
   if (document.hidden) return;
   for (const element of document.querySelectorAll('time[data-ago], time[data-until]')) {
-    const { ago, until } = /** @type {HTMLElement} */ (element).dataset;
-    const text = until ? left(Number(until)) : since(Number(ago));
+    const { ago, until, suffix } = /** @type {HTMLElement} */ (element).dataset;
+    const text = until ? left(Number(until)) : since(Number(ago), suffix);
     if (element.textContent !== text) element.textContent = text;
   }
 }, 1000);

@@ -4,7 +4,7 @@ import { ApiError, textLines } from './api.js';
 import { setNodeTime } from './format.js';
 import { acquireSlot } from './slots.js';
 
-/** @typedef {(rows: Map<string, any>, state: {error?: ApiError}) => void} Listener */
+/** @typedef {(rows: Map<string, any>, state: {error?: ApiError, isPartial?: boolean}) => void} Listener */
 /**
  * @typedef {object} View
  * @property {Map<string, any>} rows
@@ -12,6 +12,7 @@ import { acquireSlot } from './slots.js';
  * @property {boolean} isDue whether listeners will be notified on the next frame
  * @property {boolean} isKnown whether the node has sent any event for this view
  * @property {Set<string> | null} sent keys received so far, while a snapshot arrives in several events
+ * @property {boolean} [isPartial] whether more rows of the current update follow
  * @property {ApiError} [error]
  */
 
@@ -158,6 +159,7 @@ function handleEvent(event) {
     requestAnimationFrame(() => notify(view));
   }
   view.isKnown = true;
+  view.isPartial = Boolean(event.more);
   view.error = event.event === 'failed' ? new ApiError(event.error, 200) : undefined;
   if (event.event === 'failed') return;
   if (event.all) view.sent = new Set();

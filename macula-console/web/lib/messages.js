@@ -14,6 +14,7 @@ import { realmChoice } from './realms.js';
 import { clearButton } from './retained.js';
 import { to } from './route.js';
 import { samplesOf } from './samples.js';
+import { spelled } from './spelling.js';
 import { follow } from './stream.js';
 import { table } from './table.js';
 import { button, empty, facts, failure } from './ui.js';
@@ -102,7 +103,7 @@ export function messages(pattern, context) {
     take(events) {
       for (const event of events) {
         if (event.event === 'subscribed') {
-          name = event.name;
+          name = spelled(event.name);
           isIncomplete = event.retained_failed > 0;
           heading(h('span', { class: 'mono wrap' }, name));
         }
@@ -155,7 +156,7 @@ function body(message, context) {
  */
 async function showRetained({ topic, name }, { params, signal }) {
   const value = h('div', {}, h('p', { class: 'about' }, 'Loading …'));
-  openDialog(`Retained value of ${name}`, value, signal);
+  openDialog(`Retained value of ${spelled(name)}`, value, signal);
   try {
     const { values: [found], failed } = await get('/v1/retained', { pattern: topic, realm: params.get('realm') }, signal);
     const missing = failed ? 'The nodes that hold the value did not respond.' : 'The topic no longer has a retained value.';
@@ -173,7 +174,7 @@ async function showRetained({ topic, name }, { params, signal }) {
 function showNext({ topic, name }, { params, signal }) {
   const value = h('div', {});
   const waiting = new AbortController();
-  openDialog(`Next message on ${name}`, value, signal).addEventListener('close', () => waiting.abort());
+  openDialog(`Next message on ${spelled(name)}`, value, signal).addEventListener('close', () => waiting.abort());
   follow('/v1/subscribe', { pattern: topic, realm: params.get('realm'), filter: params.get('filter') }, {
     begin: () => draw(value, h('p', { class: 'about' }, 'Waiting for a message. The node does not store earlier ones unless they are retained.')),
     take(events) {
@@ -218,10 +219,10 @@ function messageTable(pattern, context, tools) {
     { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem', wide: true },
     { title: 'Publisher', show: (row) => node(row.publisher), by: (row) => nameOf(row.publisher), width: '10rem', wide: true },
   ];
-  if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => row.name, kind: 'mono', width: '25%' });
+  if (hasTopics) columns.splice(1, 0, { title: 'Topic', show: (row) => spelled(row.name), kind: 'mono', width: '25%' });
   return table({
     label: 'Messages', columns, tools, key: (row) => String(row.number), open: (row) => details(row, context), filter: 'Search messages', sort: [0, 'descending'],
-    empty: empty('No messages yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : pattern }) }, 'Trace a message')),
+    empty: empty('No messages yet.', h('a', { href: to('trace', ['publish'], { name: hasTopics ? '' : spelled(pattern) }) }, 'Trace a message')),
   });
 }
 
@@ -245,7 +246,7 @@ function filterField(pattern, { params }) {
  */
 function details(message, context) {
   const headers = Object.entries(message.headers ?? {});
-  openDialog(message.name, [
+  openDialog(spelled(message.name), [
     facts([
       [message.live ? 'Received' : 'Published', message.at_ms ? time(message.at_ms) : 'at an unknown time'],
       ['Publisher', node(message.publisher)],

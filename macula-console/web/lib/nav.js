@@ -8,6 +8,7 @@ import { contact } from './live.js';
 import { openPalette } from './palette.js';
 import { to } from './route.js';
 import { session, signOut } from './session.js';
+import { spelling, toggleSpelling } from './spelling.js';
 import { switcher } from './switcher.js';
 import { button, healthOf } from './ui.js';
 
@@ -36,8 +37,10 @@ const links = pages.map((page) => {
   return { page, amount, link: h('a', { href: to(page.name) }, icon(page.icon ?? page.name), page.title, amount) };
 });
 
-nav.append(brand, switcher, ...groups.map(({ title, pages }) => h('section', {}, title && h('h2', {}, title),
-  h('ul', {}, links.filter(({ page }) => pages.includes(page)).map(({ link }) => h('li', {}, link))))), foot);
+nav.append(brand, switcher, ...groups.map(({ title, isFolded, pages }) => {
+  const list = h('ul', {}, links.filter(({ page }) => pages.includes(page)).map(({ link }) => h('li', {}, link)));
+  return isFolded ? h('details', {}, h('summary', {}, title), list) : h('section', {}, title && h('h2', {}, title), list);
+}), foot);
 
 /**
  * @param {string | undefined} current the page that is open
@@ -48,6 +51,7 @@ export function drawMenu(current, status) {
   draw(brand, h('span', { class: 'mark', 'aria-hidden': 'true' }), h('span', { class: 'name' }, status?.name ?? 'Macula'),
     health && h('span', { class: 'health', 'data-state': health }, health));
   for (const { page, amount, link } of links) {
+    if (page.name === current && !link.hasAttribute('aria-current')) link.closest('details')?.setAttribute('open', '');
     if (page.name === current) link.setAttribute('aria-current', 'page');
     else link.removeAttribute('aria-current');
     const found = status && page.count?.(status);
@@ -56,6 +60,7 @@ export function drawMenu(current, status) {
   draw(foot,
     button([icon('search'), 'Go to …', h('kbd', {}, 'Ctrl K')], openPalette, { class: 'plain' }),
     button([icon('theme'), 'Toggle theme'], toggleTheme, { class: 'plain' }),
+    button([icon('topics'), spelling.hasSlashes ? 'Use dots in topics' : 'Use slashes in topics'], toggleSpelling, { class: 'plain' }),
     session.canSignOut && button([icon('out'), 'Sign out'], signOut, { class: 'plain', title: `You are signed in as ${session.name}` }));
 }
 

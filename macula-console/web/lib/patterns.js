@@ -7,13 +7,39 @@ const escaped = (text) =>
   text.replace(/[^\w-]/gu, (character) => [...encoder.encode(character)].map((byte) => `-_${byte.toString(16).padStart(2, '0')}`).join(''));
 
 /** Returns the canonical segments of a valid topic or pattern. @param {string} text */
-function segmentsOf(text) {
+export function segmentsOf(text) {
   const isMqtt = text.includes('/') || text === '+';
   return text.split(isMqtt ? '/' : '.').map((part) => {
     if (part === '#') return part;
     if (part === (isMqtt ? '+' : '*')) return '*';
     return escaped(isMqtt ? part.replaceAll('-_', '-_2d_') : part) || '-_';
   });
+}
+
+/** Returns the MQTT level of a canonical segment, or the segment if its escapes are not text. @param {string} segment */
+function levelOf(segment) {
+  if (segment === '*') return '+';
+  try {
+    return segment === '-_' ? '' : decodeURIComponent(segment.replaceAll('-_', '%'));
+  } catch {
+    return segment;
+  }
+}
+
+/** Returns the MQTT levels of a topic or pattern. @param {string} name */
+export const levelsOf = (name) => segmentsOf(name).map(levelOf);
+
+/** Returns whether two patterns may match the same topic. It compares them up to the first `#`. @param {string} one @param {string} other */
+export function overlaps(one, other) {
+  if (!isPattern(other)) return matches(one, other);
+  const left = segmentsOf(one);
+  const right = segmentsOf(other);
+  for (let at = 0; at < Math.max(left.length, right.length); at += 1) {
+    const pair = [left.at(at), right.at(at)];
+    if (pair.includes('#')) return true;
+    if (pair.includes(undefined) || (pair[0] !== pair[1] && !pair.includes('*'))) return false;
+  }
+  return true;
 }
 
 /** Returns whether a name has wildcards. @param {string} name */

@@ -6,6 +6,7 @@ import { h } from './dom.js';
 import { form } from './form.js';
 import { count, number } from './format.js';
 import { session } from './session.js';
+import { spelled } from './spelling.js';
 import { button, failure, toast } from './ui.js';
 
 /** @typedef {import('../types.d.ts').MatchingCleared} MatchingCleared */
@@ -38,7 +39,7 @@ async function confirmClear({ pattern, name, realm, signal, done }) {
     const warning = failed > 0 && h('p', { class: 'notice', 'data-tone': 'warning' }, INCOMPLETE);
     const consequences = [
       h('p', {}, 'The values are deleted on all nodes, and cannot be restored. Subscribers get an empty message on each topic.'),
-      h('ul', { class: 'mono wrap' }, examples.map((topic) => h('li', {}, topic)),
+      h('ul', { class: 'mono wrap' }, examples.map((topic) => h('li', {}, spelled(topic))),
         matched > examples.length && h('li', {}, `and ${number(matched - examples.length)} more`)),
       warning,
     ];

@@ -6,6 +6,7 @@ import { rows } from './live.js';
 import { nameOf, node } from './names.js';
 import { inRealm, realmChoice } from './realms.js';
 import { to } from './route.js';
+import { spelled } from './spelling.js';
 import { table } from './table.js';
 import { failure } from './ui.js';
 
@@ -50,7 +51,7 @@ export function subscriptions(context) {
   const list = table({
     label: 'Subscriptions',
     columns: /** @type {import('./table.js').Column<Found>[]} */ ([
-      { title: 'Pattern', show: (row) => row.name, kind: 'mono' },
+      { title: 'Pattern', show: (row) => spelled(row.name), kind: 'mono' },
       { title: 'Node', show: (row) => node(row.node), by: (row) => nameOf(row.node), width: '11rem' },
       { title: 'Filter', show: (row) => row.filter, kind: 'mono', wide: true },
       { title: 'Group', show: (row) => row.group, wide: true, width: '8rem' },

@@ -7,6 +7,7 @@ import { icon } from './icons.js';
 import { sorted, sortable } from './order.js';
 import { clearButton } from './retained.js';
 import { to } from './route.js';
+import { spelled, spelling } from './spelling.js';
 import { table, wordMatcher } from './table.js';
 import { button, empty } from './ui.js';
 
@@ -76,7 +77,8 @@ function build(rows) {
 }
 
 /** Returns a branch's full name, with slashes if dots would be ambiguous. @param {Branch} branch */
-const fullName = ({ topic, levels }) => topic?.name ?? levels.join(levels.some((level) => !level || level.includes('.')) ? '/' : '.');
+const fullName = ({ topic, levels }) =>
+  (topic ? spelled(topic.name) : levels.join(spelling.hasSlashes || levels.some((level) => !level || level.includes('.')) ? '/' : '.'));
 
 /** @param {Branch} branch */
 function valueCell({ topic, children, topics, retained }) {
@@ -114,7 +116,7 @@ export function topicTree({ realm, tools, signal }) {
     const label = levels[levels.length - 1] || h('small', {}, 'empty level');
     const toggle = children && button([icon('expand'), !topic && h('span', {}, label)], () => expand(branch, !isExpanded(branch)),
       { class: topic ? 'toggle' : 'toggle open', 'aria-expanded': String(isExpanded(branch)), 'aria-label': `${fullName(branch)} subtree`, title: fullName(branch) });
-    const link = topic && h('a', { class: 'open', href: to('topics', [path], { realm }), 'aria-label': topic.name, title: topic.name }, label);
+    const link = topic && h('a', { class: 'open', href: to('topics', [path], { realm }), 'aria-label': fullName(branch), title: fullName(branch) }, label);
     const onkeydown = (/** @type {KeyboardEvent} */ event) => {
       if (!children || event.altKey || (event.key !== 'ArrowLeft' && event.key !== 'ArrowRight')) return;
       event.preventDefault();

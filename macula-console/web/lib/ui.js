@@ -66,8 +66,8 @@ export function failure(error) {
   return h('div', { class: 'failure', role: 'alert' }, icon('warning'), h('div', {}, h('p', {}, prose(sentence(message))), hint && h('p', { class: 'hint' }, prose(sentence(hint)))));
 }
 
-/** @param {string} text */
-const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.');
+/** Capitalizes a message from the node, and ends it with a full stop. @param {string} text */
+export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.');
 
 /**
  * @param {Child} text

@@ -1,5 +1,6 @@
 // Clients page: the clients of all gateways, and this node's listeners and links to other meshes.
 
+import { addDeviceButton } from '../lib/add-device.js';
 import { ApiError, del, get } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
@@ -8,6 +9,7 @@ import { ago, bytes, count, duration, number, remaining } from '../lib/format.js
 import { rows } from '../lib/live.js';
 import { nameOf, node } from '../lib/names.js';
 import { to } from '../lib/route.js';
+import { spelled } from '../lib/spelling.js';
 import { table } from '../lib/table.js';
 import { badge, card, empty, facts, failure, field, prose, toast } from '../lib/ui.js';
 
@@ -24,14 +26,15 @@ const PROBLEMS_MAX = 3;
 export default {
   name: 'clients',
   title: 'Clients',
-  open(root, { signal }) {
+  open(root, { signal, actions }) {
+    actions(addDeviceButton(signal));
     const note = h('div', { class: 'notices' });
     const listeners = h('div', {});
     const users = h('datalist', { id: 'users' });
     const clients = table({
       label: 'Clients',
       key: (row) => JSON.stringify([row.node, row.connection, row.user, row.client]),
-      open: (row) => details(row, signal),
+      open: (row) => openClient(row, signal),
       filter: 'Filter by client, user, gateway, address',
       columns: /** @type {import('../lib/table.js').Column<Client>[]} */ ([
         { title: 'Client', kind: 'mono', show: ({ client }) => client || 'no id' },
@@ -63,7 +66,7 @@ const protocolOf = ({ protocol, version }) => (protocol === 'websocket' ? 'WebSo
 
 /** Lists a client's first subscriptions, after their number if there are several. @param {Client} client */
 const patternsOf = ({ patterns, subscriptions }) =>
-  [subscriptions > 1 && h('span', { class: 'tag' }, number(subscriptions)), patterns.map(({ pattern, filter }) => filter ?? pattern).join(', '), subscriptions > patterns.length && ', …'];
+  [subscriptions > 1 && h('span', { class: 'tag' }, number(subscriptions)), patterns.map(({ pattern, filter }) => filter ?? spelled(pattern)).join(', '), subscriptions > patterns.length && ', …'];
 
 /** @param {Client} client */
 function expiryOf({ session_expiry_s: seconds, from, since_ms }) {
@@ -94,7 +97,7 @@ function problemsOf({ gateways, lookup_error }) {
  * @param {Client} row
  * @param {AbortSignal} signal
  */
-async function details(row, signal) {
+export async function openClient(row, signal) {
   const { node: gateway, user, client, connection, from } = row;
   const subscriptions = h('div', { class: 'stack' }, h('p', { class: 'about' }, 'Loading the subscriptions …'));
   const option = from ? checkbox('forget', 'Also delete its subscriptions and queued messages')
@@ -135,7 +138,7 @@ async function details(row, signal) {
 const subscriptionList = ({ patterns }) => [
   h('h3', {}, count(patterns.length, 'subscription')),
   patterns.length > 0 && h('ul', { class: 'elements patterns' }, patterns.map(({ pattern, filter, group, qos }) => h('li', {},
-    h('a', { class: 'mono wrap', href: to('topics', [pattern]) }, filter ?? pattern), h('small', {}, !filter && group && `shared as ${group}, `, `QoS ${qos}`)))),
+    h('a', { class: 'mono wrap', href: to('topics', [pattern]) }, filter ?? spelled(pattern)), h('small', {}, !filter && group && `shared as ${group}, `, `QoS ${qos}`)))),
 ];
 
 /**

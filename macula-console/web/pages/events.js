@@ -1,10 +1,10 @@
 // Events page: the node's event log, newest first.
 
 import { draw, h } from '../lib/dom.js';
-import { ago, count, id, time } from '../lib/format.js';
+import { ago, count, time } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { knownNodes, node } from '../lib/names.js';
 import { note } from '../lib/route.js';
+import { eventSentence, fieldValue } from '../lib/sentences.js';
 import { table } from '../lib/table.js';
 import { badge, button, card, facts } from '../lib/ui.js';
 
@@ -38,7 +38,7 @@ export default {
         { title: 'Time', width: '7.5rem', by: ({ number }) => number, show: ({ at_ms }) => time(at_ms) },
         { title: 'Level', width: '5rem', wide: true, by: ({ level }) => LEVELS.indexOf(level), show: (event) => (isTrouble(event) ? badge(event.level) : h('small', {}, event.level)) },
         { title: 'Layer', width: '8.5rem', wide: true, show: ({ layer }) => layer },
-        { title: 'Event', by: ({ text, event, fields }) => [text, event, ...Object.values(fields)].join(' '), show: (event) => [isTrouble(event) && h('span', { class: 'small' }, badge(event.level), ' '), event.text, ' ', drawFields(event)] },
+        { title: 'Event', by: searched, show: (event) => [isTrouble(event) && h('span', { class: 'small' }, badge(event.level), ' '), eventSentence(event)] },
       ],
       empty: 'No events yet.',
     });
@@ -70,32 +70,22 @@ export default {
 /** @param {NodeEvent} event */
 const isTrouble = ({ level }) => level === 'warn' || level === 'error';
 
-/** Matches node ids and directory keys. */
-const ID = /^[a-z2-7]{52}$/;
+/** Returns the text that the filter searches. @param {NodeEvent} event */
+const searched = (event) => [h('span', {}, eventSentence(event)).textContent, event.text, event.event, ...Object.values(event.fields)].join(' ');
 
-/**
- * Renders a field value, showing node ids as links.
- * @param {string} name
- * @param {string} value
- */
-function valueOf(name, value) {
-  if (!ID.test(value)) return value;
-  return name !== 'key' || knownNodes().has(value) ? node(value) : h('span', { class: 'mono', title: value }, id(value));
-}
-
-/** @param {NodeEvent} event */
-const drawFields = ({ fields }) =>
-  Object.entries(fields).map(([name, value]) => h('span', { class: 'fact' }, h('small', {}, name), ' ', valueOf(name, value)));
+/** Returns whether an event says something about the fleet, and not only about the node's internals. @param {NodeEvent} event */
+export const isNotable = (event) =>
+  isTrouble(event) || event.event === 'member_joined' || (event.level === 'info' && !['transport', 'coordination'].includes(event.layer));
 
 /** Renders a compact list of events, newest first. @param {NodeEvent[]} events */
 export const latest = (events) => h('ol', { class: 'latest' }, [...events].sort((a, b) => b.number - a.number).map((event) =>
-  h('li', { 'data-key': event.number }, h('small', {}, ago(event.at_ms)), h('span', {}, event.text, ' ', drawFields(event)))));
+  h('li', { 'data-key': event.number }, h('small', {}, ago(event.at_ms)), h('span', {}, eventSentence(event)))));
 
 /**
  * @param {NodeEvent} event
  * @param {() => void} close
  */
-const drawDetail = ({ at_ms, layer, level, event, text, fields }, close) => card(text, facts([
-  ['Time', time(at_ms)], ['Level', badge(level)], ['Layer', layer], ['Name', h('code', {}, event)],
-  ...Object.entries(fields).map(([name, value]) => /** @type {[string, any]} */ ([name, h('span', { class: 'wrap' }, valueOf(name, value))])),
+const drawDetail = (event, close) => card(h('span', { class: 'wrap' }, eventSentence(event)), facts([
+  ['Time', time(event.at_ms)], ['Level', badge(event.level)], ['Layer', event.layer], ['Name', h('code', {}, event.event)],
+  ...Object.keys(event.fields).map((name) => /** @type {[string, any]} */ ([name, h('span', { class: 'wrap' }, fieldValue(event, name))])),
 ]), h('p', {}, button('Close', close)));

@@ -5,7 +5,9 @@ import clients from './clients.js';
 import coordination from './coordination.js';
 import directory from './directory.js';
 import events from './events.js';
+import history from './history.js';
 import metrics from './metrics.js';
+import node from './node.js';
 import overview from './overview.js';
 import plugins from './plugins.js';
 import procedures from './procedures.js';
@@ -15,13 +17,12 @@ import topics from './topics.js';
 import trace from './trace.js';
 import users from './users.js';
 
-/** @type {{title?: string, pages: import('../types.d.ts').Page[]}[]} */
+/** @type {{title?: string, isFolded?: boolean, pages: import('../types.d.ts').Page[]}[]} */
 export const groups = [
-  { pages: [overview] },
-  { title: 'Mesh', pages: [sites, directory] },
-  { title: 'Messages', pages: [topics, procedures, plugins, clients, users, trace] },
-  { title: 'Shared', pages: [coordination, state] },
-  { title: 'Node', pages: [metrics, events, access] },
+  { pages: [overview, sites, history, events] },
+  { title: 'Devices', pages: [clients, users, access] },
+  { title: 'Messages', pages: [topics, procedures, plugins, trace] },
+  { title: 'Internals', isFolded: true, pages: [node, metrics, directory, coordination, state] },
 ];
 
 export const pages = groups.flatMap(({ pages }) => pages);

@@ -65,9 +65,8 @@ const COLUMNS = [
 /**
  * @param {HTMLElement} root
  * @param {Context} context
- * @param {HTMLElement} invite
  */
-export function openConnections(root, { signal, params, heading }, invite) {
+export function openConnections(root, { signal, params, heading }) {
   const siteKey = params.get('site');
   const summary = h('div', { class: 'summary' });
   const members = table({
@@ -78,7 +77,7 @@ export function openConnections(root, { signal, params, heading }, invite) {
     sort: [1, 'ascending'],
     columns: COLUMNS,
     empty: siteKey ? 'This site has no members.' : 'No members are known yet.',
-    tools: [invite, summary],
+    tools: summary,
   });
   root.append(members.element);
   followMembers((all) => {

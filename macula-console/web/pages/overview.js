@@ -1,68 +1,109 @@
-// Overview page: the state of all sites, this node's health, the map and recent events.
+// Overview page: whether the fleet is fine, which sites need attention, and what has happened lately.
 
-import { inviteButton, mayAdmit } from '../lib/admission.js';
+import { addDeviceButton } from '../lib/add-device.js';
+import { addSiteButton, waitingBoards } from '../lib/boards.js';
 import { draw, h } from '../lib/dom.js';
-import { ago, bytes, compact, count, duration, id as short, number } from '../lib/format.js';
+import { ask, clientsOf, isPresent, lastSeen, quietFor, siteName } from '../lib/fleet.js';
+import { ago, compact, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
-import { map } from '../lib/map.js';
-import { node as nodeLink } from '../lib/names.js';
+import { sortable, sorted } from '../lib/order.js';
+import { checkProblem, finding, problemsOf } from '../lib/problems.js';
 import { to } from '../lib/route.js';
-import { isPlaced } from '../lib/sites.js';
-import { badge, card, copy, facts, prose } from '../lib/ui.js';
-import { latest } from './events.js';
+import { badge, card } from '../lib/ui.js';
+import { isNotable, latest } from './events.js';
 import { CHARTS, charts } from './metrics.js';
-import { ask, clientsOf, lastSeen } from './sites.js';
 
-/** @typedef {import('../types.d.ts').Status} Status */
-/** @typedef {import('../types.d.ts').Member} Member */
 /** @typedef {import('../types.d.ts').FleetSite} Site */
+/** @typedef {import('../lib/problems.js').Problem} Problem */
+/** @typedef {{site: Site, problems: Problem[]}} Assessed */
 
-/** Maximum number of sites listed. The sites page shows all of them. */
+/** Maximum number of sites listed with their problems, and as tiles. The sites page shows all of them. */
 const ATTENTION_MAX = 8;
+const TILES_MAX = 12;
 
-const EVENTS_MAX = 8;
+/** Time since its last message within which a site counts as publishing. */
+const ACTIVE_MS = 300_000;
+
+const EVENTS_MAX = 7;
 
 /** Number of events to fetch. Most are debug events, such as lookups, and are filtered out. */
 const EVENTS_READ = 200;
-
-/** Titles of the charts reused from the metrics page. */
-const SHOWN = ['Messages', 'Calls', 'Traffic'];
 
 /** @type {import('../types.d.ts').Page} */
 export default {
   name: 'overview',
   title: 'Overview',
-  open(root, { signal }) {
-    const [health, fleet, node, events] = [h('div', { class: 'notices' }), h('div', { class: 'stack' }), h('div'), h('div')];
-    root.append(health, fleet, meshCard(signal), charts(CHARTS.filter(([title]) => SHOWN.includes(title)), 'short', signal), h('div', { class: 'cards' }, events, node));
-    rows('health', (all) => draw(health, [...all.values()].filter(({ status }) => status !== 'ok').map(notice)), signal);
-    rows('sites', (all) => {
-      const sites = [...all.values()].filter(({ state }) => state !== 'revoked');
-      draw(fleet, h('div', { class: 'figures' }, figuresOf(sites)), sites.length > 1 && h('p', { class: 'about' }, coverageOf(sites)), attentionCard(sites));
+  open(root, { signal, actions }) {
+    const verdict = h('div', { class: 'notices' });
+    const figures = h('div', { class: 'figures' });
+    const boards = h('div', { class: 'optional' });
+    const fleet = h('div', { class: 'stack' });
+    const events = h('div');
+    root.append(verdict, figures, boards, fleet, h('div', { class: 'cards' }, events, charts(CHARTS.filter(([title]) => title === 'Messages'), 'short', signal)));
+    /** @type {Site[]} */
+    let sites = [];
+    /** @type {Assessed[]} */
+    let assessed = [];
+    /** @type {import('../types.d.ts').HealthCheck[]} */
+    let checks = [];
+    let waiting = 0;
+    const drawVerdict = () => {
+      const own = checks.filter(({ status }) => status !== 'ok').map(checkProblem);
+      draw(verdict, sites.length > 0 && finding(verdictOf(assessed, waiting)), own.map((problem) => finding({ ...problem, text: ['This node: ', problem.text] })));
+    };
+    const show = () => {
+      if (!sites.length) return;
+      assessed = sites.map((site) => ({ site, problems: problemsOf(site) }));
+      drawVerdict();
+      draw(figures, figuresOf(sites));
+      draw(fleet, attentionCard(assessed), tilesCard(assessed));
+    };
+    rows('health', (all) => {
+      checks = [...all.values()];
+      drawVerdict();
+    }, signal);
+    rows('sites', (all, { isPartial }) => {
+      if (isPartial) return;
+      sites = [...all.values()].filter(({ state }) => state !== 'revoked');
+      show();
     }, signal);
     let isFirst = true;
     rows('node', (all) => {
       const status = all.get('node');
       if (!status) return;
-      // A node behind a NAT would have to connect to every site. Missing answers are shown with the figures.
-      if (isFirst && status.reachability !== 'private') ask(signal).catch(() => {});
+      actions(addDeviceButton(signal), addSiteButton(status.access, signal));
+      if (!isFirst) return;
       isFirst = false;
-      draw(node, nodeCard(status));
+      // A node behind a NAT would have to connect to every site. The verdict counts the missing answers.
+      if (status.reachability !== 'private') ask(signal).then(show, show);
+      if (!status.access?.holds_key) return;
+      boards.append(waitingBoards(signal, (amount) => {
+        waiting = amount;
+        drawVerdict();
+      }));
     }, signal);
-    rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard([...all.values()].filter(matters).slice(-EVENTS_MAX))), signal);
+    rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard([...all.values()].filter(isNotable).slice(-EVENTS_MAX))), signal);
   },
 };
 
-/** Renders a health problem and its suggested fix. @param {import('../types.d.ts').HealthCheck} check */
-const notice = ({ name, status, message, mend }) => h('div', { class: 'notice', 'data-key': name, 'data-tone': status },
-  badge(status, name.replaceAll('_', ' ')), h('div', {}, h('p', {}, prose(message)), mend && h('p', { class: 'about' }, prose(mend))));
-
-/** @param {import('../types.d.ts').NodeEvent} event */
-const matters = ({ level, layer }) => level !== 'debug' || layer === 'membership';
+/** @param {Assessed[]} assessed @param {number} boards the number of boards that wait for a decision */
+function verdictOf(assessed, boards) {
+  const troubled = assessed.filter(({ problems }) => problems.length > 0);
+  const unknown = assessed.filter(({ site }) => !site.health).length;
+  const pending = assessed.filter(({ site }) => site.settings === 'pending').length;
+  const remedy = [boards > 0 && `${count(boards, 'board waits', 'boards wait')} for your decision.`,
+    pending > 0 && `${count(pending, 'site has', 'sites have')} yet to confirm new settings.`].filter(Boolean).join(' ');
+  if (troubled.length > 0) {
+    const tone = troubled.some(({ problems }) => problems.some((problem) => problem.tone === 'failed')) ? 'failed' : 'warning';
+    return { tone, remedy, text: `${count(troubled.length, 'site needs', 'sites need')} attention.` };
+  }
+  if (unknown > 0) return { tone: 'none', remedy, text: ['All sites are online. The health of ', h('a', { href: to('sites') }, count(unknown, 'site')), ' is not known yet.'] };
+  return { tone: 'ok', remedy, text: 'Everything is fine.' };
+}
 
 /** @param {import('../types.d.ts').NodeEvent[]} events */
 const eventsCard = (events) => card(h('a', { href: to('events') }, 'Latest events'),
-  events.length ? latest(events) : h('p', { class: 'about' }, 'No events yet.'));
+  events.length ? latest(events) : h('p', { class: 'about' }, 'No recent events.'));
 
 /** @param {Site[]} sites */
 function figuresOf(sites) {
@@ -73,97 +114,37 @@ function figuresOf(sites) {
     figure(compact(value), `${noun}${value === 1 ? '' : 's'} ${state}`, page);
   return [
     figure(`${number(sum(({ state }) => Number(state === 'alive')))} of ${number(sites.length)}`, 'sites online', 'sites'),
-    amount(sum(clientsOf), 'client', 'connected', 'clients'),
-    amount(sum(({ outbox }) => outbox?.messages ?? 0), 'message', 'waiting in outboxes', 'sites'),
+    amount(sum(clientsOf), 'device', 'connected', 'clients'),
+    amount(sum(({ outbox }) => outbox?.messages ?? 0), 'message', 'waiting', 'sites'),
     amount(sum(({ lost_messages }) => lost_messages ?? 0), 'message', 'reported lost', 'sites'),
   ];
 }
 
-/** Says how current the figures are. @param {Site[]} sites */
-function coverageOf(sites) {
-  const others = sites.filter(({ is_self, state }) => !is_self && state === 'alive');
-  const times = others.flatMap(({ reported_ms }) => reported_ms ?? []);
-  return [
-    times.length > 0 && ['The oldest answer of a live site is ', ago(Math.min(...times)), ' old. '],
-    times.length < others.length && [h('a', { href: to('sites') }, count(others.length - times.length, 'live site')), ' without an answer.'],
-  ];
-}
-
-/** Lists the sites that have lost messages, are absent or are not healthy, in that order. @param {Site[]} sites */
-function attentionCard(sites) {
-  const urgency = (/** @type {Site} */ { lost_messages, state, failed_checks, is_self }) =>
-    [Boolean(lost_messages), state !== 'alive', !is_self && failed_checks.length > 0].indexOf(true);
-  const listed = sites.filter((site) => urgency(site) >= 0).sort((a, b) => urgency(a) - urgency(b) || b.backlog.messages - a.backlog.messages);
-  const item = (/** @type {Site} */ site) => h('li', { 'data-key': site.id },
-    h('a', { href: to('sites', [site.id]) }, site.name ?? short(site.id)),
-    h('span', {}, badge(site.state === 'alive' ? site.health ?? site.state : site.state)),
-    h('span', { class: 'about' }, site.state === 'alive' ? ['checks: ', site.failed_checks.join(', ')] : ['last seen ', lastSeen(site)],
-      site.backlog.messages > 0 && `; ${count(site.backlog.messages, 'message')} waiting for it`,
-      Boolean(site.lost_messages) && `; ${count(site.lost_messages ?? 0, 'message')} lost`));
+/** Lists the sites that have lost messages, have failed or have warnings, in that order. @param {Assessed[]} assessed */
+function attentionCard(assessed) {
+  const urgency = (/** @type {Assessed} */ { site, problems }) => (site.lost_messages ? 0 : problems[0].tone === 'failed' ? 1 : 2);
+  const listed = assessed.filter(({ problems }) => problems.length > 0).sort((a, b) => urgency(a) - urgency(b) || b.site.backlog.messages - a.site.backlog.messages);
+  const item = (/** @type {Assessed} */ { site, problems: [{ tone, label, text }] }) => h('li', { 'data-key': site.id },
+    h('a', { href: to('sites', [site.id]) }, siteName(site)), h('span', {}, badge(tone, label)),
+    h('span', { class: 'about' }, text, site.backlog.messages > 0 && ` ${count(site.backlog.messages, 'message waits', 'messages wait')} for it.`));
   return listed.length > 0 && card('Sites that need attention', h('ul', { class: 'attention' }, listed.slice(0, ATTENTION_MAX).map(item)),
     listed.length > ATTENTION_MAX && h('p', {}, h('a', { href: to('sites') }, `and ${number(listed.length - ATTENTION_MAX)} more`)));
 }
 
-/** Renders the map, and keeps it up to date until `signal` is aborted. @param {AbortSignal} signal */
-function meshCard(signal) {
-  const picture = map(signal);
-  const notes = h('div', { class: 'notes' });
-  /** @type {Member[]} */
-  let members = [];
-  /** @type {import('../types.d.ts').Access | undefined} */
-  let access;
-  const drawNotes = () => {
-    if (members.length !== 1) return draw(notes);
-    if (!access?.closed) return draw(notes, joinHint(members[0]));
-    draw(notes, h('p', {}, 'This node is the only member. Another node needs a ticket to join.'), mayAdmit(access) && h('p', {}, inviteButton(access, signal)));
-  };
-  rows('members', (all) => {
-    members = [...all.values()].filter(isPlaced);
-    picture.update(members);
-    drawNotes();
-  }, signal);
-  rows('node', (all) => {
-    access = all.get('node')?.access;
-    drawNotes();
-  }, signal);
-  return card('Mesh', picture.element, notes);
+/** @param {Assessed} assessed */
+function tile({ site, problems: [problem] }) {
+  const quietMs = quietFor(site);
+  const activity = site.is_self ? 'this node' : quietMs !== undefined && (quietMs < ACTIVE_MS ? 'publishing' : `quiet for ${duration(quietMs)}`);
+  return h('li', { 'data-key': site.id }, h('a', { href: to('sites', [site.id]) },
+    h('strong', {}, siteName(site)), problem ? badge(problem.tone, problem.label) : badge(site.health ?? 'online'),
+    h('small', {}, isPresent(site) ? [count(site.clients ?? 0, 'device'), activity && [', ', activity]] : ['last seen ', lastSeen(site)])));
 }
 
-/** Explains how to add a second node. @param {Member} member the only member */
-const joinHint = ({ addrs }) => [
-  h('p', {}, 'This node is the only member. To add another, run:'),
-  h('p', { class: 'command' }, h('code', {}, joinCommand(addrs[0])), copy(joinCommand(addrs[0]), 'the command')),
-  h('p', { class: 'about' }, 'The new node appears here once it has started.'),
-];
-
-/** @param {string} addr */
-const joinCommand = (addr) => `macula_ctl start --name b --join ${addr}`;
-
-/** @param {Status} status */
-function nodeCard(status) {
-  const mono = (/** @type {string[]} */ texts) => texts.map((text) => h('div', { class: 'mono' }, text));
-  const broken = status.tasks.filter(({ state }) => state !== 'running');
-  const { access, usage } = status;
-  return card('This node', facts([
-    ['Id', h('span', { class: 'mono wrap' }, status.id, copy(status.id, 'the id'))],
-    ['Listens on', mono(status.listen)],
-    ['Advertised addresses', String(status.advertise) !== String(status.listen) && mono(status.advertise)],
-    ['Reachability', status.reachability],
-    ['Seen by peers as', Boolean(status.observed?.length) && mono(status.observed ?? [])],
-    ['Relays', Boolean(status.relays?.length) && status.relays?.map((id) => h('div', {}, nodeLink(id)))],
-    ['Relay for', Boolean(status.reservations) && count(status.reservations ?? 0, 'node')],
-    ['Realms', mono(status.realms)],
-    ['Admits', access && (access.closed ? `nodes with a certificate from ${access.name ? `“${access.name}”` : 'its authority'}` : 'any node')],
-    ['Uptime', [ago(status.started_ms), `, version ${status.version}, process ${status.pid}`]],
-    ['Traffic', usage && perDay(usage.traffic, `${bytes(usage.internet)} on the internet, measured over ${duration(usage.period_s * 1000)}`)],
-    ['Disk writes', usage && (Object.keys(usage.disk).length > 0 ? perDay(usage.disk) : 'not reported by this operating system')],
-    ['Tasks', broken.length > 0 && broken.map(({ name, state, last_failure }) => h('div', {}, name, ' ', badge(state), ' ', last_failure ?? ''))],
-  ]));
-}
-
-/** Renders bytes per day, with the largest purposes first. @param {Record<string, number>} byPurpose @param {string} [note] */
-function perDay(byPurpose, note) {
-  const parts = Object.entries(byPurpose).filter(([, size]) => size > 0).sort(([, one], [, other]) => other - one);
-  const total = parts.reduce((sum, [, size]) => sum + size, 0);
-  return [h('div', {}, `${bytes(total)} a day`, note && ` (${note})`), h('div', { class: 'about' }, parts.map(([purpose, size]) => `${purpose} ${bytes(size)}`).join(', '))];
+/** @param {Assessed[]} assessed */
+function tilesCard(assessed) {
+  const times = assessed.flatMap(({ site }) => (site.state === 'alive' && site.reported_ms) || []);
+  return h('section', { class: 'card', 'data-key': 'tiles' },
+    h('header', {}, h('h2', {}, 'Sites', times.length > 0 && h('small', {}, ' as of ', ago(Math.min(...times), ' ago'))),
+      assessed.length > TILES_MAX && h('a', { href: to('sites') }, `All ${number(assessed.length)} sites`)),
+    h('ul', { class: 'tiles' }, sorted(assessed, ({ site }) => (site.is_self ? '' : sortable(siteName(site)))).slice(0, TILES_MAX).map(tile)));
 }

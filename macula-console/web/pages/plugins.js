@@ -9,6 +9,7 @@ import { rows } from '../lib/live.js';
 import { node } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { operatorsOnly, session } from '../lib/session.js';
+import { spelled } from '../lib/spelling.js';
 import { poll } from '../lib/stream.js';
 import { table } from '../lib/table.js';
 import { badge, button, card, empty, facts, failure, prose, toast } from '../lib/ui.js';
@@ -103,9 +104,9 @@ function summaryOf({ conditions }) {
 
 /** @param {Plugin} plugin */
 const inputsOf = ({ spec }) => [
-  ...spec.on.map((pattern) => `on ${pattern}`),
-  ...spec.serve.map((procedure) => `serve ${procedure}`),
-  ...spec.validate.map((pattern) => `validate ${pattern}`),
+  ...spec.on.map((pattern) => `on ${spelled(pattern)}`),
+  ...spec.serve.map((procedure) => `serve ${spelled(procedure)}`),
+  ...spec.validate.map((pattern) => `validate ${spelled(pattern)}`),
   ...(spec.every_ms ? [`every ${duration(spec.every_ms)}`] : []),
 ];
 
@@ -130,7 +131,7 @@ function detailsOf(plugin, signal) {
     ['Inputs', h('span', { class: 'mono wrap' }, inputsOf(plugin).join(', '))],
     ['Delivery', [spec.durable && 'durable', spec.local && 'only messages from its own node'].filter(Boolean).join(', ')],
     ['Placement', placementOf(plugin)],
-    ['Failed messages', spec.errors && h('a', { class: 'mono', href: to('topics', [spec.errors]) }, spec.errors)],
+    ['Failed messages', spec.errors && h('a', { class: 'mono', href: to('topics', [spec.errors]) }, spelled(spec.errors))],
     ['Settings', settings.length > 0 && [h('span', { class: 'mono wrap' }, settings.join(', ')), ' ',
       session.isOperator && button('Show values', () => showSettings(name, signal), { class: 'compact' })]],
   ]);

@@ -8,6 +8,7 @@ import { duration, number } from '../lib/format.js';
 import { nodeLabel, nameOf, node } from '../lib/names.js';
 import { realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
+import { spelled } from '../lib/spelling.js';
 import { poll } from '../lib/stream.js';
 import { survey } from '../lib/survey.js';
 import { table } from '../lib/table.js';
@@ -44,7 +45,7 @@ function openList(root, context) {
   const list = table({
     label: 'Procedures',
     columns: /** @type {import('../lib/table.js').Column<Procedure>[]} */ ([
-      { title: 'Procedure', show: (row) => row.name, kind: 'mono' },
+      { title: 'Procedure', show: (row) => spelled(row.name), kind: 'mono' },
       { title: 'Description', show: (row) => row.description, wide: true },
       { title: 'Providers', show: (row) => row.offers.slice(0, LISTED_NODES_MAX).map((offer) => [nodeLabel(offer.node), ' ']), width: '35%' },
       { title: 'Running', show: (row) => number(row.running), by: (row) => row.running, kind: 'number', width: '6.5rem', wide: true },
@@ -83,7 +84,7 @@ function byName(offers) {
  */
 function openProcedure(root, { path: [procedure], params, signal, heading }) {
   const realm = params.get('realm') ?? undefined;
-  heading(h('span', { class: 'mono' }, procedure));
+  heading(h('span', { class: 'mono' }, spelled(procedure)));
   const list = table({
     label: 'Providers',
     columns: /** @type {import('../lib/table.js').Column<Provider>[]} */ ([

@@ -11,6 +11,7 @@ import { isPattern, matches } from '../lib/patterns.js';
 import { realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
 import { recordSamples } from '../lib/samples.js';
+import { spelled } from '../lib/spelling.js';
 import { subscriptions } from '../lib/survey.js';
 import { table } from '../lib/table.js';
 import { folded, tabs } from '../lib/tabs.js';
@@ -81,7 +82,7 @@ function backlogs({ signal }) {
       { title: 'Node', show: (row) => node(row.node), by: (row) => nameOf(row.node), width: '9rem' },
       { title: 'Queue', show: (row) => (row.local ? 'local' : 'outbox'), width: '5.5rem', wide: 'wider' },
       { title: 'Realm', show: (row) => row.realm, kind: 'mono', width: '8rem', wide: 'widest' },
-      { title: 'Pattern', show: (row) => row.patterns.join(' '), kind: 'mono', wide: 'wider' },
+      { title: 'Pattern', show: (row) => row.patterns.map(spelled).join(' '), kind: 'mono', wide: 'wider' },
       { title: 'Messages', show: (row) => number(row.messages), by: (row) => row.messages, kind: 'number', width: '6.5rem', wide: true },
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem' },
       { title: 'Age', show: (row) => (row.age_s ? duration(row.age_s * 1000) : ''), by: (row) => row.age_s ?? 0, kind: 'number', width: '6.5rem', wide: true },
@@ -104,6 +105,7 @@ const explain = ({ messages: total, lost, forgotten, retained_omitted, retained_
   forgotten > 0 && ` ${count(forgotten, 'inactive topic')} omitted because the list is limited to 20,000.`,
   retained_omitted > 0 && ` ${count(retained_omitted, 'retained value')} omitted: enter a narrower pattern.`,
   retained_failed > 0 && ' Some nodes did not respond, so retained values may be missing.',
+  ' Earlier messages, such as those of an offline site, are in ', h('a', { href: to('history') }, 'the history'), '.',
 ];
 
 /**
@@ -116,7 +118,7 @@ function patternField(pattern, { params }) {
     const value = /** @type {HTMLInputElement} */ (event.target).value.trim();
     location.hash = to('topics', [], { ...Object.fromEntries(params), pattern: value === '#' ? '' : value });
   };
-  const title = '# matches any number of segments, * matches exactly one';
+  const title = `# matches any number of levels, ${spelled('*')} matches exactly one`;
   return h('label', { title }, 'Pattern ', input('pattern', pattern, { class: 'short', onchange }));
 }
 
@@ -128,7 +130,7 @@ function patternField(pattern, { params }) {
 function openTopic(root, topic, context) {
   const realm = context.params.get('realm') ?? undefined;
   const hasTopics = isPattern(topic);
-  context.heading(h('span', { class: 'mono wrap' }, topic));
+  context.heading(h('span', { class: 'mono wrap' }, spelled(topic)));
   const publish = publishForm({ topic: hasTopics ? '' : topic, realm, isFixed: !hasTopics, watched: context.params.get('filter') ? '' : topic });
   draw(root, folded(hasTopics ? 'Publish a message' : 'Publish here', publish), messages(topic, context));
 }
@@ -138,14 +140,14 @@ function openTopic(root, topic, context) {
  */
 function publishForm({ topic, realm, isFixed = false, watched }) {
   const fields = [
-    !isFixed && field('Topic', input('topic', topic, { required: true, placeholder: 'home.kitchen.temperature' })),
+    !isFixed && field('Topic', input('topic', topic, { required: true, placeholder: spelled('home.kitchen.temperature') })),
     contentField(), headersField(), checkbox('retain', 'Retain for future subscribers'),
   ];
   return form('Publish', fields, async (values) => {
     const body = { topic: isFixed ? topic : values.topic.trim(), realm, headers: typedHeaders(values.headers), ...typed(values.payload) };
     const sent = await post(values.retain ? '/v1/publish-retained' : '/v1/publish', body);
     if (watched && matches(watched, body.topic)) sent.local = Math.max(0, sent.local - 1);
-    return outcome(sent, to('trace', ['publish'], { name: body.topic, realm, payload: values.payload, headers: values.headers }));
+    return outcome(sent, to('trace', ['publish'], { name: spelled(body.topic), realm, payload: values.payload, headers: values.headers }));
   }, { label: 'Publish a message' });
 }
 

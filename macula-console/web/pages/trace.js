@@ -9,6 +9,7 @@ import { rows } from '../lib/live.js';
 import { node } from '../lib/names.js';
 import { to } from '../lib/route.js';
 import { session } from '../lib/session.js';
+import { spelled } from '../lib/spelling.js';
 import { badge, card, failure, field, prose } from '../lib/ui.js';
 
 /** @typedef {import('../types.d.ts').Context} Context */
@@ -52,7 +53,7 @@ export default {
 function traceForm(kind, params) {
   const isCall = kind === 'call';
   const value = (/** @type {string} */ name) => params.get(name) ?? '';
-  const name = input('name', value('name'), { required: true, placeholder: isCall ? 'lights.switch' : 'home.kitchen.temperature' });
+  const name = input('name', value('name'), { required: true, placeholder: spelled(isCall ? 'lights.switch' : 'home.kitchen.temperature') });
   const fields = [
     h('div', { class: 'fields' }, field(isCall ? 'Procedure' : 'Topic', name), realmField(value('realm'))),
     h('details', { open: Boolean(value('payload') || value('headers')) }, h('summary', {}, 'Content and headers'),
@@ -116,14 +117,14 @@ function reasonItem({ cause, text, mend, node: id, instead }, again, list) {
   const change = instead && { [cause === 'realm' ? 'realm' : 'name']: instead };
   return h('li', {}, badge('warning', CAUSES[cause]), h('div', {},
     h('p', {}, prose(text)), mend && h('p', { class: 'mend' }, h('strong', {}, 'Fix: '), prose(mend)),
-    h('p', { class: 'links' }, id && node(id), change && h('a', { href: again(change) }, 'Try ', h('span', { class: 'mono' }, instead)), cause === 'nobody' && list)));
+    h('p', { class: 'links' }, id && node(id), change && h('a', { href: again(change) }, 'Try ', h('span', { class: 'mono' }, cause === 'realm' ? instead : spelled(instead))), cause === 'nobody' && list)));
 }
 
 /** @param {import('../types.d.ts').TracedPlugin} plugin */
 const pluginItem = ({ name, option, pattern, status, problems }) => h('li', {},
   h('p', {}, h('a', { href: to('plugins', [name]) }, name)),
   h('ul', {},
-    h('li', {}, badge(problems.length ? 'warning' : 'ok', status), ' ', h('span', { class: 'mono' }, `${option} ${pattern}`)),
+    h('li', {}, badge(problems.length ? 'warning' : 'ok', status), ' ', h('span', { class: 'mono' }, `${option} ${spelled(pattern)}`)),
     problems.map((problem) => h('li', { class: 'wrap' }, prose(problem)))));
 
 /** @param {TraceNode} asked */
@@ -136,7 +137,7 @@ function nodeItem({ id, is_self, rtt_us, note, entries }) {
 
 /** @param {TraceNode['entries'][number]} entry */
 const entryItem = ({ name, realm, filter, group, waiting, lost, cause }) => h('li', {},
-  badge(cause ? 'warning' : 'ok', cause ? CAUSES[cause] : 'matches'), ' ', h('span', { class: 'mono' }, name), ' ',
+  badge(cause ? 'warning' : 'ok', cause ? CAUSES[cause] : 'matches'), ' ', h('span', { class: 'mono' }, spelled(name)), ' ',
   h('small', {}, [filter && `filter ${filter}`, group && `queue group ${group}`, `realm ${realm}`,
     waiting > 0 && `${waiting} queued`, lost > 0 && `${lost} lost`].filter(Boolean).join(' · ')));
 

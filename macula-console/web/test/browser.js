@@ -29,7 +29,7 @@ export async function openBrowser() {
 /**
  * Opens a tab that records errors and unexpected dialogs.
  * @param {import('playwright-core').Browser} browser
- * @param {{colorScheme?: 'light' | 'dark', viewport?: {width: number, height: number}}} [options]
+ * @param {{colorScheme?: 'light' | 'dark', viewport?: {width: number, height: number}, timezoneId?: string}} [options]
  */
 export async function openTab(browser, options = {}) {
   const context = await browser.newContext({ viewport: WIDE, reducedMotion: 'reduce', ...options });
@@ -77,7 +77,7 @@ export async function checkAccessibility(tab, name) {
 export async function saveScreenshot(tab, name) {
   if (!pictures) return;
   mkdirSync(pictures, { recursive: true });
-  await tab.screenshot({ path: join(pictures, `${name}.png`) });
+  await tab.screenshot({ path: join(pictures, `${name}.png`), fullPage: await tab.evaluate(() => !document.querySelector('dialog[open], tr.space')) });
 }
 
 /** Maximum number of Tab presses when looking for a control. */

@@ -5,6 +5,7 @@ import { createServer, request } from 'node:http';
 import { fleet, id } from './networks.js';
 
 /** @typedef {import('../types.d.ts').Member} Member */
+/** @typedef {Record<string, (members: Member[]) => [string, any][]>} Views the initial rows of each view */
 
 export const MEMBERS = 1_000;
 export const TOPICS = 10_000;
@@ -42,7 +43,7 @@ function site({ id, name, is_self, state, tags, path, via }, at) {
   };
 }
 
-/** @type {Record<string, (members: Member[]) => [string, any][]>} initial rows of each view */
+/** @type {Views} */
 const VIEWS = {
   members: (members) => members.map((member) => [member.id, member]),
   names: (members) => members.map(({ id, name, state }) => [id, { name, state }]),
@@ -68,8 +69,9 @@ function changed(second) {
  * @param {string[]} views
  * @param {Member[]} members
  * @param {import('node:http').ServerResponse} response
+ * @param {Views} overrides
  */
-function live(views, members, response) {
+function live(views, members, response, overrides) {
   const send = (/** @type {any} */ event) => response.write(`data: ${JSON.stringify(event)}\n\n`);
   const sendRows = (/** @type {string} */ view, /** @type {[string, any][]} */ rows, /** @type {boolean} */ all) => {
     for (let at = 0; at === 0 || at < rows.length; at += PART_MAX) {
@@ -78,8 +80,8 @@ function live(views, members, response) {
   };
   response.writeHead(200, { 'content-type': 'text/event-stream' });
   send({ event: 'hello', node: id(0), web: 'large', at_ms: Date.now() });
-  for (const view of views) sendRows(view, VIEWS[view.split(' ')[0]]?.(members) ?? [], true);
-  const topics = views.find((view) => view.startsWith('topics'));
+  for (const view of views) sendRows(view, { ...VIEWS, ...overrides }[view.split(' ')[0]]?.(members) ?? [], true);
+  const topics = !overrides.topics && views.find((view) => view.startsWith('topics'));
   let second = 0;
   const timer = setInterval(() => topics && sendRows(topics, changed((second += 1)), false), 1000);
   response.on('close', () => clearInterval(timer));
@@ -90,16 +92,22 @@ function live(views, members, response) {
  * Starts a proxy for a node's console that substitutes the generated tables, and returns its address.
  * @param {import('./mesh.js').Node} node
  * @param {Member[]} [members]
+ * @param {{views?: Views, routes?: [RegExp, (query: URLSearchParams) => unknown][]}} [overrides] other tables, and answers by path
  */
-export async function serveLarge(node, members = fleet(MEMBERS)) {
+export async function serveLarge(node, members = fleet(MEMBERS), { views = {}, routes = [] } = {}) {
   /** @type {Set<(members: Member[]) => void>} */
   const streams = new Set();
   const server = createServer((asked, response) => {
     const url = new URL(asked.url ?? '', 'http://localhost');
     if (url.pathname === '/v1/live') {
-      const stream = live(url.searchParams.getAll('view'), members, response);
+      const stream = live(url.searchParams.getAll('view'), members, response, views);
       streams.add(stream);
       response.on('close', () => streams.delete(stream));
+      return;
+    }
+    const route = routes.find(([path]) => path.test(url.pathname));
+    if (route) {
+      response.writeHead(200, { 'content-type': 'application/json' }).end(`${JSON.stringify(route[1](url.searchParams))}\n`);
       return;
     }
     const passed = request({ socketPath: node.socket, method: asked.method, path: asked.url, headers: { connection: 'close' } }, (answer) => {

@@ -3,88 +3,18 @@
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { after, before, test } from 'node:test';
+import { test } from 'node:test';
 
-import { checkAccessibility, openBrowser, openTab, PHONE, reach, saveScreenshot } from './browser.js';
+import { checkAccessibility, openTab, PHONE, reach, saveScreenshot } from './browser.js';
+import './fleet.js';
 import { GUEST } from './guest.js';
 import { serveLarge } from './large.js';
 import { Mesh, until } from './mesh.js';
 import { fleet, homes, lan } from './networks.js';
-import { connectClient, CONTROLS, escaped, fill, injectFaults, MARKUP, NODES } from './scene.js';
+import { connectClient, CONTROLS, escaped, injectFaults, MARKUP, NODES } from './scene.js';
+import { browser, mesh, openAsViewer, openConsole, PAGES, show } from './suite.js';
 
 /** @typedef {import('playwright-core').Page} Page */
-
-/** Routes to visit, and text that each must show for the test mesh. */
-const PAGES = /** @type {Record<string, string>} */ ({
-  overview: 'kitchen',
-  members: 'attic',
-  sites: 'attic',
-  topics: 'temperature',
-  'topics/home.kitchen.temperature': '21.5',
-  procedures: 'lights.switch',
-  'procedures/text.upper': 'Turns text into capitals',
-  'topics?show=durable': 'no durable subscription',
-  'topics?show=subscriptions': 'home.kitchen.temp',
-  plugins: 'No plugin is deployed',
-  clients: 'thermostat',
-  users: 'No user has a password',
-  coordination: 'heating.controller',
-  'coordination?show=locks': 'boiler',
-  'coordination?show=logs': 'home.history',
-  'coordination/log/home.history': 'the first',
-  state: 'home.visitors',
-  'state/home.settings': 'dark',
-  'trace/publish?name=home.kitchen.temperature': 'home.kitchen.temp',
-  'access?who=user:anna&right=publish&object=home.x': 'Yes',
-});
-
-/** @type {Mesh} */
-let mesh;
-/** @type {import('playwright-core').Browser} */
-let browser;
-
-before(async () => {
-  [mesh, browser] = await Promise.all([Mesh.start(NODES), openBrowser()]);
-  await fill(mesh);
-});
-
-after(() => Promise.all([browser?.close(), mesh?.stop()]));
-
-/**
- * Opens the console at the URL that `macula_ctl console` prints.
- * @param {Parameters<typeof openTab>[1]} [options]
- * @param {import('./mesh.js').Node} [node] defaults to the first node
- */
-async function openConsole(options, node = mesh.nodes[0]) {
-  const opened = await openTab(browser, options);
-  const address = /^http\S+/m.exec(await node.run('console', '--print'));
-  assert.ok(address, 'no URL was printed');
-  await opened.tab.goto(address[0]);
-  await opened.tab.locator('nav').waitFor({ state: 'attached' });
-  return opened;
-}
-
-/** Opens the console and signs in with a viewer token. @param {import('./mesh.js').Node} node */
-async function openAsViewer(node) {
-  const opened = await openTab(browser);
-  const { tab } = opened;
-  await tab.goto(/^http[^#\s]+/m.exec(await node.run('console', '--print'))?.[0] ?? '');
-  await tab.getByLabel('Token').fill(await node.run('token', 'create', 'anna', '--role', 'viewer'));
-  await tab.getByRole('button', { name: 'Sign in' }).click();
-  await tab.locator('nav').waitFor();
-  return opened;
-}
-
-/**
- * @param {Page} tab
- * @param {string} page
- * @param {string} [text] text to wait for; by default, any content
- */
-async function show(tab, page, text = PAGES[page]) {
-  await tab.evaluate((hash) => void (location.hash = hash), `#/${page}`);
-  const content = tab.locator('.page');
-  await (text ? content.getByText(text) : content.locator('section, table, svg')).first().waitFor();
-}
 
 const SCREENS = /** @type {const} */ ({ 'on a wide screen': { colorScheme: 'light' }, 'in dark mode on a phone': { colorScheme: 'dark', viewport: PHONE } });
 
@@ -119,8 +49,8 @@ test('messages can be published and read using only the keyboard', async () => {
   const { tab, faults, close } = await openConsole();
   await reach(tab, 'Topics');
   await tab.keyboard.press('Enter');
-  await tab.locator('tbody').getByRole('link', { name: 'home.kitchen.temperature' }).waitFor();
-  await reach(tab, 'home.kitchen.temperature');
+  await tab.locator('tbody').getByRole('link', { name: 'home/kitchen/temperature' }).waitFor();
+  await reach(tab, 'home/kitchen/temperature');
   await tab.keyboard.press('Enter');
   await tab.locator('main').getByText('21.5').first().waitFor();
   await reach(tab, 'Publish here');
@@ -208,20 +138,20 @@ test('the topic tree marks retained values with their age, and clears a subtree'
   const { tab, faults, close } = await openConsole({}, server);
   await show(tab, 'topics', 'Küche');
   const row = (/** @type {string} */ name) => tab.getByRole('row').filter({ has: tab.getByRole('link', { name, exact: true }) });
-  await row('home.Küche.light').getByText('retained', { exact: true }).waitFor();
-  const published = Number(await row('home.Küche.light').locator('time').getAttribute('data-ago'));
+  await row('home/Küche/light').getByText('retained', { exact: true }).waitFor();
+  const published = Number(await row('home/Küche/light').locator('time').getAttribute('data-ago'));
   assert.ok(before <= published && published <= after, `${published} is not between ${before} and ${after}`);
   await server.post('/v1/publish', { topic: 'home.bell', encoding: 'text', payload: 'ring' });
-  await row('home.bell').getByText('ring').waitFor();
-  assert.equal(await row('home.bell').locator('.badge').count(), 0);
+  await row('home/bell').getByText('ring').waitFor();
+  assert.equal(await row('home/bell').locator('.badge').count(), 0);
 
-  await tab.getByRole('button', { name: 'home.Küche subtree' }).press('ArrowLeft');
-  await row('home.Küche.light').waitFor({ state: 'detached' });
-  await tab.getByRole('button', { name: 'retained values of home.Küche' }).click();
-  await tab.getByRole('dialog').getByText('home.Küche.fan').waitFor();
+  await tab.getByRole('button', { name: 'home/Küche subtree' }).press('ArrowLeft');
+  await row('home/Küche/light').waitFor({ state: 'detached' });
+  await tab.getByRole('button', { name: 'retained values of home/Küche' }).click();
+  await tab.getByRole('dialog').getByText('home/Küche/fan').waitFor();
   await checkAccessibility(tab, 'clear-subtree');
   await tab.getByRole('button', { name: 'Clear 2 values' }).click();
-  await tab.getByRole('button', { name: 'home.Küche subtree' }).waitFor({ state: 'detached' });
+  await tab.getByRole('button', { name: 'home/Küche subtree' }).waitFor({ state: 'detached' });
   const { values } = await server.get('/v1/retained?pattern=%23');
   assert.deepEqual(values.map((/** @type {any} */ { topic }) => topic), ['home.hall']);
   assert.deepEqual(faults, []);
@@ -234,7 +164,7 @@ test('a topic page shows the retained value, a chart and previews', async (conte
   await retain(server, topic, '{"battery":97,"air":{"celsius":-3.5}}');
   const { tab, faults, close } = await openConsole({}, server);
   await show(tab, `topics/${topic}`, 'Retained value');
-  await tab.getByRole('heading', { name: 'garden.Tür' }).waitFor();
+  await tab.getByRole('heading', { name: 'garden/Tür' }).waitFor();
   await tab.locator('pre').getByText('"celsius": -3.5').waitFor();
   await tab.getByLabel('Field').selectOption('air.celsius');
   for (const payload of ['{"air":{"celsius":4}}', 'x'.repeat(900_000)]) await server.post('/v1/publish', { topic, encoding: 'text', payload });
@@ -333,16 +263,41 @@ test('topic pages accept the MQTT spelling', async (context) => {
   await close();
 });
 
+test('topics are shown with slashes unless that is ambiguous or the user chooses dots', async (context) => {
+  const [server] = (await ownMesh(context, 'server')).nodes;
+  for (const topic of ['home.hall', 'spBv1.0/plant', 'v1-_2e0', '/a/']) await retain(server, topic, 'on');
+  const { tab, faults, close } = await openConsole({}, server);
+  const names = () => tab.locator('.branch a').evaluateAll((links) => links.map((link) => link.getAttribute('aria-label')));
+  await show(tab, 'topics', '4 topics');
+  assert.deepEqual(await names(), ['/a/', 'home/hall', 'spBv1.0/plant', 'v1-_2e0']);
+  await tab.getByRole('button', { name: 'Use dots in topics' }).click();
+  await tab.getByRole('link', { name: 'home.hall' }).waitFor();
+  await tab.reload();
+  await show(tab, 'topics', '4 topics');
+  assert.deepEqual([await names(), faults], [['/a/', 'home.hall', 'spBv1.0/plant', 'v1-_2e0'], []]);
+  await close();
+});
+
+test('the traffic of two minutes is not extrapolated to a day', async (context) => {
+  const usage = { period_s: 120, traffic: { forward: 720 * 150 * 2 ** 20 }, internet: 0, disk: {} };
+  const status = { ...await mesh.nodes[0].get('/v1/status'), usage };
+  const served = await serveLarge(mesh.nodes[0], lan(2), { views: { node: () => [['node', status]] } });
+  const { tab, close } = await openTab(browser);
+  context.after(() => close().then(served.close));
+  await tab.goto(`${served.address}#/node`);
+  await tab.getByText('150 MiB in the last 2 min').waitFor();
+});
+
 test('the topic tree renders only the visible part of 10,000 topics', async (context) => {
   const { tab, faults } = await openMap(context, lan(2));
   await show(tab, 'topics', '10,000 topics');
   assert.equal(await tab.locator('tbody tr').count(), 1);
   await tab.getByRole('button', { name: 'Expand all' }).click();
-  await tab.getByRole('link', { name: 'home.room-0.sensor-100', exact: true }).waitFor();
+  await tab.getByRole('link', { name: 'home/room-0/sensor-100', exact: true }).waitFor();
   assert.ok((await tab.locator('tbody tr').count()) < 100);
   await tab.getByLabel('Filter topics and values').fill('room-99/sensor-9999');
   await tab.getByText('1 of 10,000 topics').waitFor();
-  await tab.getByRole('link', { name: 'home.room-99.sensor-9999' }).waitFor();
+  await tab.getByRole('link', { name: 'home/room-99/sensor-9999' }).waitFor();
   assert.deepEqual(faults, []);
 });
 
@@ -485,7 +440,7 @@ test('a banner appears when the node stops', async () => {
 });
 
 /**
- * Opens the overview of a generated mesh.
+ * Opens the map of a generated mesh.
  * @param {import('node:test').TestContext} context
  * @param {import('../types.d.ts').Member[]} members
  * @param {Parameters<typeof openTab>[1]} [options]
@@ -494,7 +449,7 @@ async function openMap(context, members, options) {
   const served = await serveLarge(mesh.nodes[0], members);
   const { tab, faults, close } = await openTab(browser, options);
   context.after(() => close().then(served.close));
-  await tab.goto(served.address);
+  await tab.goto(`${served.address}#/sites?show=map`);
   const map = tab.getByRole('group', { name: 'Map of sites' });
   await map.waitFor();
   return { tab, faults, map, update: served.update };
@@ -511,6 +466,7 @@ const misplacedLabels = (tab) => tab.locator('.site').evaluateAll((sites) => sit
 
 test('the map shows a LAN mesh as one site', async () => {
   const { tab, faults, close } = await openConsole();
+  await show(tab, 'sites?show=map');
   const map = tab.getByRole('group', { name: 'Map of sites' });
   await map.getByRole('link', { name: 'kitchen, this node' }).waitFor();
   assert.equal(await map.locator('.site').count(), 1);
@@ -528,6 +484,7 @@ test('a dead member keeps its position', async (context) => {
   await shed.kill();
   await until('the node is declared dead', async () => (await server.get('/v1/members')).length === 1);
   const { tab, close } = await openConsole({}, server);
+  await show(tab, 'sites?show=map');
   await tab.getByRole('group', { name: 'Map of sites' }).getByRole('link', { name: 'shed, missing' }).click();
   await tab.locator('.facts').getByText('local', { exact: true }).waitFor();
   await close();
@@ -592,7 +549,8 @@ for (const [name, options] of Object.entries(SCREENS)) {
 
 test('the overview and the list of 200 sites show what needs attention', async (context) => {
   const { tab, faults } = await openMap(context, fleet(200).map((member, at) => ({ ...member, state: at % 16 === 5 ? 'dead' : 'alive' })));
-  for (const name of ['187 of 200 sites online', '561 clients connected', '42 messages reported lost']) await tab.getByRole('link', { name }).waitFor();
+  await show(tab, 'overview', '14 sites need attention');
+  for (const name of ['187 of 200 sites online', '561 devices connected', '42 messages reported lost']) await tab.getByRole('link', { name }).waitFor();
   await tab.locator('.attention li').first().getByText('42 messages lost').waitFor();
   await checkAccessibility(tab, 'overview-200');
   await tab.getByRole('link', { name: 'and 6 more' }).click();
@@ -679,7 +637,7 @@ test('an operator switches to another site and back', async (context) => {
   const notice = tab.locator('.site-notice');
   await notice.getByText('It can only be read from here.').waitFor();
   assert.equal(await tab.locator('nav .brand .name').innerText(), 'shed');
-  await show(tab, 'topics?show=subscriptions', 'shed.door');
+  await show(tab, 'topics?show=subscriptions', 'shed/door');
   await show(tab, 'overview', 'server');
   await checkAccessibility(tab, 'remote-site');
 

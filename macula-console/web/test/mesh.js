@@ -164,7 +164,7 @@ export class Node {
    * @param {...string} words
    */
   async run(...words) {
-    const { stdout } = await promisify(execFile)(program, ['--node', this.socket, ...words], { env: this.environment() });
+    const { stdout } = await promisify(execFile)(program, ['--node', this.socket, ...words], { cwd: this.home, env: this.environment() });
     return stdout.trim();
   }
 

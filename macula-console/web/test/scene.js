@@ -31,22 +31,42 @@ export const NODES = { kitchen: [], cellar: ['--realm', 'default', '--realm', 'g
  * @param {string} [will] the topic of a retained will at QoS 1
  */
 export async function connectClient(node, name, filter, will) {
+  const { socket, exchange } = await dial(node);
+  await exchange(0x10, connectBody(will ? 0x2e : 0x02, will ? [name, will, 'gone'] : [name]));
+  if (filter) await exchange(0x82, [0, 1, ...string(filter), 1]);
+  return socket;
+}
+
+/**
+ * Connects an MQTT client with a password. It publishes at QoS 1.
+ * @param {import('./mesh.js').Node} node
+ * @param {string} name
+ * @param {string} user
+ * @param {string} password
+ */
+export async function signIn(node, name, user, password) {
+  const { exchange } = await dial(node);
+  const answer = await exchange(0x10, connectBody(0xc2, [name, user, password]));
+  const publish = (/** @type {string} */ topic, /** @type {string} */ payload) => exchange(0x32, [...string(topic), 0, 1, ...Buffer.from(payload)]);
+  return { isAccepted: answer[3] === 0, publish };
+}
+
+/** @param {string} value */
+const string = (value) => [0, Buffer.byteLength(value), ...Buffer.from(value)];
+
+/** Returns an MQTT 3.1.1 CONNECT with a keep-alive of 600 s. @param {number} flags @param {string[]} fields */
+const connectBody = (flags, fields) => [...string('MQTT'), 4, flags, 0x02, 0x58, ...fields.flatMap(string)];
+
+/** Opens a connection to the node's MQTT port, for packets of less than 128 bytes. @param {import('./mesh.js').Node} node */
+async function dial(node) {
   if (!(await node.get('/v1/status')).doors) await node.ask('PUT', '/v1/config/gateway.mqtt', { value: '127.0.0.1:0' });
   const [{ addr }] = (await node.get('/v1/status')).doors;
   const socket = connect(Number(addr.split(':')[1]), '127.0.0.1');
-  // An MQTT 3.1.1 CONNECT with a clean session and a keep-alive of 600 s. It is under 128 bytes, so the length fits
-  // in one byte.
-  const string = (/** @type {string} */ value) => [0, Buffer.byteLength(value), ...Buffer.from(value)];
-  const body = [...string('MQTT'), 4, will ? 0x2e : 0x02, 0x02, 0x58, ...(will ? [name, will, 'gone'] : [name]).flatMap(string)];
-  socket.write(Buffer.from([0x10, body.length, ...body]));
-  const answer = () => new Promise((answered, fail) => socket.once('data', answered).once('error', fail).once('close', fail));
-  await answer();
-  if (filter) {
-    const text = Buffer.from(filter);
-    socket.write(Buffer.concat([Buffer.from([0x82, 5 + text.length, 0, 1, 0, text.length]), text, Buffer.from([1])]));
-    await answer();
-  }
-  return socket;
+  /** @type {(type: number, body: number[]) => Promise<Buffer>} */
+  const exchange = (type, body) => new Promise((answered, fail) => {
+    socket.once('data', answered).once('error', fail).once('close', fail).write(Buffer.from([type, body.length, ...body]));
+  });
+  return { socket, exchange };
 }
 
 /** @param {Mesh} mesh */

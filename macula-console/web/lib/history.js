@@ -1,0 +1,83 @@
+// Reads the messages that logs have captured. They are on the servers, so a site need not be online.
+
+import { get } from './api.js';
+import { levelsOf, matches, overlaps } from './patterns.js';
+
+/** @typedef {import('../types.d.ts').CapturedReading} Reading */
+/** @typedef {{name: string, realm?: string, pattern: string, since?: string, until?: string}} Query */
+
+/** A capture's durable subscription has this prefix before the name of its log. */
+const CAPTURE_PREFIX = '_capture.';
+
+/** Loading for display stops after this many messages, or characters of content. */
+const MESSAGES_MAX = 50_000;
+const CONTENT_MAX = 20_000_000;
+
+/** Returns whether a name belongs to the sites' reports about themselves. @param {string} name */
+export const isReport = (name) => name.includes('fleet') && levelsOf(name).includes('$fleet');
+
+/** Formats a time for a query. @param {number} ms */
+export const queryTime = (ms) => new Date(Math.max(0, ms)).toISOString();
+
+/**
+ * Returns the logs that capture topics of a pattern. Those that capture all of them come first.
+ * @param {string} pattern
+ * @param {string | undefined} realm
+ * @param {AbortSignal} signal
+ */
+export async function findLogs(pattern, realm, signal) {
+  // Listing the logs would found a Raft group, and wait for it while the site is offline.
+  /** @type {{name: string, realm: string, patterns: string[]}[]} */
+  const backlogs = await get('/v1/durable', { all: 'true' }, signal);
+  const isRelevant = (/** @type {string} */ captured) => overlaps(captured, pattern) && (isReport(pattern) || !isReport(captured));
+  const captures = backlogs.filter(({ name, patterns }) => name.startsWith(CAPTURE_PREFIX) && patterns.some(isRelevant));
+  if (!captures.length) return [];
+  const wanted = realm ?? (await get('/v1/status', {}, signal)).realms[0];
+  const covering = captures.filter(({ patterns }) => patterns.some((captured) => matches(captured, pattern)));
+  return [...new Set([...covering, ...captures].filter((capture) => capture.realm === wanted).map(({ name }) => name.slice(CAPTURE_PREFIX.length)))];
+}
+
+/**
+ * Passes each page of a query to `take` until that returns false. Returns whether all pages were read.
+ * @param {Query} query
+ * @param {(readings: Reading[]) => boolean} take
+ * @param {AbortSignal} signal
+ */
+export async function readPages(query, take, signal) {
+  const wantsReports = isReport(query.pattern);
+  let next = 0;
+  let end = Infinity;
+  while (next < end) {
+    const page = await get('/v1/logs/history', { ...query, from: next }, signal);
+    if (next > 0 && page.first > next) throw new Error('the log’s retention deleted messages while they were being read: try again, or choose a later start');
+    next = page.next;
+    end = Math.min(end, page.end);
+    /** @type {Reading[]} */
+    const readings = page.entries.map((/** @type {any} */ { message, at_ms, ...entry }) => (
+      { ...entry, topic: message.topic, publisher: message.publisher, at_ms: message.published_ms ?? at_ms, isUncertain: Boolean(message.time_uncertain) }));
+    if (!take(readings.filter(({ topic }) => wantsReports || !isReport(topic)))) break;
+  }
+  return next >= end;
+}
+
+/**
+ * Reads as much as a page can display, with an equal share for each query, and sorts it by time of publication.
+ * @param {Query[]} queries
+ * @param {AbortSignal} signal
+ * @param {number} [factor] multiplies the limits
+ */
+export async function readHistory(queries, signal, factor = 1) {
+  /** @type {Reading[]} */
+  const readings = [];
+  let isComplete = true;
+  for (const query of queries) {
+    const lengthMax = readings.length + (factor * MESSAGES_MAX) / queries.length;
+    let room = (factor * CONTENT_MAX) / queries.length;
+    const take = (/** @type {Reading[]} */ page) => {
+      for (const { payload } of page) room -= JSON.stringify(payload).length;
+      return readings.push(...page) < lengthMax && room > 0;
+    };
+    if (!(await readPages(query, take, signal))) isComplete = false;
+  }
+  return { readings: readings.sort((a, b) => a.at_ms - b.at_ms), isComplete };
+}
