@@ -75,6 +75,8 @@ pub(crate) struct Replica {
     pub(super) crossing: Option<Vec<ObjectId>>,
     /// Whether values may reach other nodes, so that all are signed.
     pub(super) is_exposed: bool,
+    /// Whether [exported](Self::export) values are saved in this realm too, where release 0.3.0 expects them.
+    pub(super) saves_exports: bool,
     /// The spare nodes in this node's site that receive its writes.
     pub(super) site_spares: Vec<NodeId>,
     pub(super) sites: SiteShares,
@@ -114,6 +116,7 @@ impl Replica {
             watch: Watch::default(),
             crossing: None,
             is_exposed: false,
+            saves_exports: false,
             site_spares: Vec::new(),
             sites: SiteShares::default(),
             pulls: BTreeMap::new(),
@@ -231,7 +234,7 @@ impl Replica {
                 && !self.placement.is_mine(id.shard())
                 && !self.peers.is_ready(replica)
         });
-        if register.is_tombstone() {
+        if register.is_tombstone() || self.saves_exports {
             // An older value must not outlast its tombstone on the disk.
             self.table.set_register(id, register);
         } else {

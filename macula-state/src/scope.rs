@@ -54,6 +54,24 @@ impl<T: Transport> SharedState<T> {
         self.review_authors();
     }
 
+    /// Stores sealed values as release 0.3.0 needs them: all are signed, and exported ones are saved on both sides of
+    /// the boundary. Call this after [`with_proofs`](Self::with_proofs) and before [`with_scope`](Self::with_scope).
+    pub fn keep_previous_format(&self) {
+        for realm_state in self.inner.realms.values() {
+            let mut replica = realm_state.replica.lock();
+            replica.saves_exports = true;
+            replica.expose();
+        }
+        self.inner.to_save.notify_one();
+    }
+
+    /// Stops saving exported values twice, after [`keep_previous_format`](Self::keep_previous_format).
+    pub fn use_current_format(&self) {
+        for realm_state in self.inner.realms.values() {
+            realm_state.replica.lock().saves_exports = false;
+        }
+    }
+
     /// Returns this node's copies of the mesh's values under `prefix`, including expired ones, and whether they are
     /// current. This is only meaningful for names that match the [patterns](ScopeBoundary::patterns) of its scope.
     ///

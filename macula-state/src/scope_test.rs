@@ -306,3 +306,25 @@ async fn blind_write_of_an_earlier_run_wins_over_a_value_that_only_the_server_ha
     site.go_online().await;
     assert_eq!([server.read("van.door"), site.read("van.door")], ["new!"; 2]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_previous_format_has_signatures_and_a_second_copy_of_exports() {
+    let [_server, site] = Node::pair(0);
+    let state = &site.running.node;
+    let mesh_save = || state.sides().unwrap().mesh.replica.lock().table.last_save();
+    let is_signed = |name| site.register(name).raw().unwrap().ends_with(b"!");
+    site.write("local.before", "on", None).await;
+    assert!(!is_signed("local.before"));
+
+    state.keep_previous_format();
+    site.write("local.after", "on", None).await;
+    assert!(is_signed("local.before") && is_signed("local.after"));
+    let before = mesh_save();
+    site.write("van.door", "open", None).await;
+    let after = mesh_save();
+    assert!(after > before);
+
+    state.use_current_format();
+    site.write("van.door", "closed", None).await;
+    assert_eq!(mesh_save(), after);
+}

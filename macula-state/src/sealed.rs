@@ -360,6 +360,10 @@ impl<T: Transport> SharedState<T> {
         };
         self.note_own_write(realm, &id, &change);
         self.cross_boundary();
+        let export = self.sides().filter(|_| may_cross).and_then(|sides| {
+            let replica = sides.mesh.replica.lock();
+            replica.saves_exports.then(|| (sides.mesh, replica.table.last_save()))
+        });
         realm_state.notify_watchers();
         self.inner.to_send.notify_one();
         self.inner.to_save.notify_one();
@@ -373,7 +377,10 @@ impl<T: Transport> SharedState<T> {
             let slow = || {
                 StateError::Unsaved(format!("the disk write did not finish within {SEAL_TIMEOUT:?}").into())
             };
-            timeout(SEAL_TIMEOUT, realm_state.until_saved(write.save)).await.unwrap_or_else(|_| Err(slow()))
+            for (side, save) in [(realm_state, write.save)].into_iter().chain(export) {
+                timeout(SEAL_TIMEOUT, side.until_saved(save)).await.unwrap_or_else(|_| Err(slow()))?;
+            }
+            Ok(())
         };
         let is_local_first = has_disk && self.is_site();
         let copied = async {

@@ -46,6 +46,7 @@ impl SharedState {
         is_sealed_ahead(at: UnixMillis) -> bool;
         has_other_sealed_replicas(realm: &Realm, name: &Name) -> bool;
         has_scope_values() -> bool;
+        keep_previous_format() -> ();
         lost(node: &NodeId) -> ();
         memory_bytes(realm: &Realm, name: &Name) -> usize;
         metrics() -> &StateMetrics;
@@ -58,6 +59,7 @@ impl SharedState {
         say_goodbye() -> ();
         status(realm: &Realm) -> Result<StateStatus, StateError>;
         time() -> UnixMillis;
+        use_current_format() -> ();
         with_proofs(proofs: Arc<dyn Proofs>) -> ();
         with_scope(boundary: Arc<dyn ScopeBoundary>) -> ();
     }

@@ -60,7 +60,7 @@ use tokio_util::sync::CancellationToken;
 use super::options::StartOptions;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, ConfigLedger, Origin};
-use crate::data_dir::upgrade::is_on_trial;
+use crate::data_dir::upgrade::is_confirmed;
 use crate::data_dir::{BaseDirs, DataDir};
 use crate::layers::{self, LayerError, TransportContext};
 use crate::node::Inner;
@@ -415,9 +415,22 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
             restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), clock.clone(), stop)
         })?;
     }
-    if let Some(data) = inner.data.as_ref().filter(|data| is_on_trial(data.path())) {
+    if let Some(data) = inner.data.as_ref().filter(|data| !is_confirmed(data.path())) {
         let directory = data.path().to_owned();
-        supervisor.spawn(task::UPGRADE, move |stop| upgrade::run_trial(directory.clone(), stop))?;
+        #[cfg(feature = "coordination")]
+        let state = inner.groups.state.clone();
+        supervisor.spawn(task::UPGRADE, move |stop| {
+            let directory = directory.clone();
+            #[cfg(feature = "coordination")]
+            let state = state.clone();
+            async move {
+                if stop.run_until_cancelled(upgrade::confirm(&directory)).await.is_some() {
+                    #[cfg(feature = "coordination")]
+                    state.use_current_format();
+                    stop.cancelled().await;
+                }
+            }
+        })?;
     }
     if let Some(scope) = inner.core.scope.clone() {
         let discovery = inner.discovery.clone();

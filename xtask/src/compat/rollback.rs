@@ -28,6 +28,7 @@ enum Stage {
     Trial,
     /// The trial is over, but the operator holds the upgrade.
     Held,
+    /// The node has used its new formats, and the operator restarts it under a hold before going back.
     Confirmed,
 }
 
@@ -112,7 +113,7 @@ impl Deployment {
         current: &Path,
     ) -> Result<usize, String> {
         self.wait_for_traffic()?;
-        self.prepare(round.stage).map_err(|error| format!("cannot enter the stage: {error}"))?;
+        self.prepare(round.stage)?;
         self.replace_site(current, round.is_killed)?;
         ctl(&self.site, "config set fleet.offline_after 7m --save")?;
         self.wait_until_reachable()?;
@@ -120,6 +121,10 @@ impl Deployment {
         if round.is_cut_off {
             self.server.stop()?;
             self.exported.wait_for_traffic()?;
+        }
+        if matches!(round.stage, Stage::Confirmed) {
+            self.prepare(Stage::Held)?;
+            self.replace_site(current, true)?;
         }
         self.replace_site(released, round.is_killed)?;
         if round.is_cut_off {
@@ -133,11 +138,16 @@ impl Deployment {
     }
 
     /// Sets the files that decide whether the next upgrade counts as confirmed.
-    fn prepare(&self, stage: Stage) -> std::io::Result<()> {
+    fn prepare(&self, stage: Stage) -> Result<(), String> {
         let [trial, hold] = ["upgrade.trial", "upgrade.hold"].map(|name| self.site.data_dir().join(name));
-        [&trial, &hold].into_iter().filter(|file| file.exists()).try_for_each(fs::remove_file)?;
+        let failed = |error| format!("cannot enter the stage {stage:?}: {error}");
+        [&trial, &hold]
+            .into_iter()
+            .filter(|file| file.exists())
+            .try_for_each(fs::remove_file)
+            .map_err(failed)?;
         match stage {
-            Stage::Held => fs::write(hold, ""),
+            Stage::Held => fs::write(hold, "").map_err(failed),
             Stage::Trial | Stage::Confirmed => Ok(()),
         }
     }

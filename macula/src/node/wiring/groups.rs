@@ -88,7 +88,7 @@ impl Groups {
         let role = Arc::new(ReplicaRole::new(core, config, &start_options.gate, data));
         let state = state::layer(core, config, start_options, data, role.clone(), seed);
         if !start_options.emulates_first_release {
-            retained::share_retained(core, &state, start_options.gate.clone());
+            retained::share_retained(core, &state, start_options.gate.clone(), data);
         }
         core.feed.follow(Layer::Coordination, layer.events());
         core.feed.follow(Layer::State, state.events());

@@ -18,11 +18,12 @@ use macula_trust::{NodeStatus, StatusSource};
 
 use super::scope::ScopeTag;
 use super::state::REPLICA_TAG;
+use crate::data_dir::{DataDir, upgrade};
 use crate::layers::AnyDirectory;
 use crate::node::core::{Core, PeerView};
 
 /// Makes pub/sub store its retained values in `state`.
-pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>) {
+pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gate>, data: Option<&DataDir>) {
     let reader = StoredValueReader::new(gate, Arc::new(Ed25519Verifier));
     let scope = core.scope.as_ref().map(|member| member.scope.clone());
     let Some(signer) = core.pubsub.retained_signer() else { return };
@@ -34,6 +35,9 @@ pub(crate) fn share_retained(core: &Core, state: &SharedState, gate: Arc<dyn Gat
         peer_view: peer_view.clone(),
     });
     state.with_proofs(signatures.clone());
+    if data.is_some_and(|data| !upgrade::is_confirmed(data.path())) {
+        state.keep_previous_format();
+    }
     core.connect_scope(state, reader.clone(), signer);
     let state = state.clone();
     let directory = core.directory.clone();

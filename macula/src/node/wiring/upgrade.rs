@@ -1,10 +1,13 @@
 //! Confirms an [upgrade] once the new release has run for its trial period.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::time::Duration;
 
 use macula_config::data_dir::upgrade;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
+
+/// Interval between checks for the end of an operator's hold.
+const HOLD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Records the running release. Must precede the opening of any store.
 pub(crate) fn record_start(directory: &Path) {
@@ -17,32 +20,43 @@ pub(crate) fn record_start(directory: &Path) {
     }
 }
 
-/// Ends the trial, unless the node stops first.
-pub(crate) async fn run_trial(directory: PathBuf, stop: CancellationToken) {
-    if stop.run_until_cancelled(sleep(upgrade::TRIAL_PERIOD)).await.is_some()
-        && let Err(error) = upgrade::end_trial(&directory)
-    {
-        tracing::warn!(%error, "could not confirm the upgrade");
+/// Ends the trial after its period, and then waits for the end of any hold.
+pub(crate) async fn confirm(directory: &Path) {
+    if upgrade::is_on_trial(directory) {
+        sleep(upgrade::TRIAL_PERIOD).await;
+        if let Err(error) = upgrade::end_trial(directory) {
+            tracing::warn!(%error, "could not confirm the upgrade");
+        }
     }
-    stop.cancelled().await;
+    while !upgrade::is_confirmed(directory) {
+        sleep(HOLD_INTERVAL).await;
+    }
+    tracing::info!("the upgrade is confirmed");
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use tokio::time::timeout;
+
     use super::*;
 
+    /// Runs for a percentage of the trial period, and returns whether that has confirmed the upgrade.
+    async fn run(directory: &Path, percent: u32) -> bool {
+        record_start(directory);
+        timeout(upgrade::TRIAL_PERIOD * percent / 100, confirm(directory)).await.is_ok()
+    }
+
     #[tokio::test(start_paused = true)]
-    async fn only_an_uninterrupted_trial_confirms_an_upgrade() {
-        let directory = tempfile::tempdir().unwrap();
-        std::fs::write(directory.path().join("node.name"), "van").unwrap();
-        for (percent, is_confirmed) in [(99, false), (99, false), (101, true)] {
-            record_start(directory.path());
-            let stop = CancellationToken::new();
-            let trial = tokio::spawn(run_trial(directory.path().into(), stop.clone()));
-            sleep(upgrade::TRIAL_PERIOD * percent / 100).await;
-            stop.cancel();
-            trial.await.unwrap();
-            assert_eq!(upgrade::is_confirmed(directory.path()), is_confirmed);
-        }
+    async fn a_confirmation_needs_an_uninterrupted_trial_and_no_hold() {
+        let temp = tempfile::tempdir().unwrap();
+        let directory = temp.path();
+        fs::write(directory.join("node.name"), "van").unwrap();
+        assert_eq!([run(directory, 99).await, run(directory, 99).await], [false, false]);
+        fs::write(directory.join(upgrade::HOLD_FILE), "").unwrap();
+        assert!(!run(directory, 200).await);
+        fs::remove_file(directory.join(upgrade::HOLD_FILE)).unwrap();
+        assert!(run(directory, 1).await);
     }
 }
