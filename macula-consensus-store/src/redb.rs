@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use macula_storage::catch_corruption;
+use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use redb::StorageBackend;
 
@@ -496,7 +497,7 @@ impl LogStore for RedbStore {
     async fn end(&self) {
         if let Some(opened) = self.to_close() {
             // `close` logs a panic of the writer thread.
-            let _ = tokio::task::spawn_blocking(move || opened.close()).await;
+            let _ = spawn_blocking(move || opened.close()).await;
         }
     }
 

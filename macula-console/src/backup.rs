@@ -9,6 +9,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use macula::backup::{Backup, BackupError};
+use macula::tasks::spawn_blocking;
 use macula_http::answer::Answer;
 use macula_http::openapi::Operation;
 use schemars::JsonSchema;
@@ -53,7 +54,7 @@ pub(crate) async fn backup(request: Request) -> Result<Archive, Failure> {
     let (parts, mut to_send) = mpsc::channel(PARTS_MAX);
     let client = Client { parts, runtime: Handle::current(), closed: request.node.closed() };
     let caller = request.caller.name.clone();
-    tokio::task::spawn_blocking(move || write(backup, client, &caller));
+    spawn_blocking(move || write(backup, client, &caller));
     Ok(Archive(Body::from_stream(futures_util::stream::poll_fn(move |context| to_send.poll_recv(context)))))
 }
 

@@ -6,6 +6,7 @@ use macula::Node;
 use macula::gateway::{
     ClientAction, ClientDetails, ClientInfo, ClientRequest, GatewayHooks, MeshLink, UserError,
 };
+use macula::tasks::spawn_blocking;
 
 use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
@@ -171,7 +172,7 @@ pub(crate) async fn remove_user(
 async fn change(request: &Request, name: String, password: Option<String>) -> Document<api::UserChanged> {
     let gateway = gateway(&request.node)?.clone();
     let user = name.clone();
-    let changed = tokio::task::spawn_blocking(move || gateway.set_user(&user, password.as_deref())).await;
+    let changed = spawn_blocking(move || gateway.set_user(&user, password.as_deref())).await;
     let changed = changed.map_err(|error| Failure::new(ErrorCode::Internal, error))?;
     json(api::UserChanged { name, was_there: changed.map_err(user_failure)? })
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use macula::config::ConfigErrors;
 use macula::config::fleet::{FleetFile, UserEntry, is_hash};
+use macula::tasks::spawn_blocking;
 use macula::{Node, NodeId, WeakNode};
-use tokio::task::spawn_blocking;
 
 use crate::api::{self, SettingsState};
 use crate::fleet;

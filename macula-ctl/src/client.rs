@@ -311,8 +311,11 @@ fn encode(body: &impl Serialize) -> Result<Bytes, CliError> {
 }
 
 fn read<A: DeserializeOwned>(document: &[u8]) -> Result<A, CliError> {
-    serde_json::from_slice(document)
-        .map_err(|error| CliError::broken(format!("cannot parse the response: {error}")))
+    serde_json::from_slice(document).map_err(unparsable)
+}
+
+fn unparsable(error: serde_json::Error) -> CliError {
+    CliError::broken(format!("cannot parse the response: {error}"))
 }
 
 async fn collect(response: Response<Incoming>) -> Result<Bytes, CliError> {
@@ -353,13 +356,18 @@ impl Lines {
     /// Returns the next document, or `None` at the end of the stream. An error line from the node becomes an
     /// `Err`.
     pub(crate) async fn next<A: DeserializeOwned>(&mut self) -> Result<Option<A>, CliError> {
+        let Some(line) = self.next_line().await? else { return Ok(None) };
+        read(&line).map(Some)
+    }
+
+    async fn next_line(&mut self) -> Result<Option<BytesMut>, CliError> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
                 let line = self.rest.split_to(end + 1);
                 if line.starts_with(br#"{"error":{"#) {
                     return Err(CliError::Node(read::<ErrorBody>(&line)?.error));
                 }
-                return read(&line).map(Some);
+                return Ok(Some(line));
             }
             if self.rest.len() > RESPONSE_BYTES_MAX {
                 return Err(CliError::broken("a response line is too long"));

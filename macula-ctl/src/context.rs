@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use macula::config::{ConfigError, ConfigErrors, RawConfig, decoded, expanded};
+use macula::tasks::TaskSet;
 use macula_console::api::Status;
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
 
 use crate::client::Client;
 use crate::commands::ids;
@@ -128,7 +128,7 @@ pub(crate) struct Running {
 
 /// Finds this user's running nodes and queries their status concurrently.
 pub(crate) async fn running() -> Result<Vec<Running>, CliError> {
-    let mut probes = JoinSet::new();
+    let mut probes = TaskSet::default();
     for (index, NodeSocket { name, path, .. }) in socket_discovery::sockets()?.into_iter().enumerate() {
         probes.spawn(boxed(async move {
             let client = Client::new(path);

@@ -249,9 +249,13 @@ pub(crate) fn facts(facts: &[(&str, String)]) -> String {
 }
 
 fn table<R: Row>(rows: &[R]) -> String {
+    table_of_cells(rows.len(), &|at| rows[at].cells())
+}
+
+fn table_of_cells(row_count: usize, cells_of_row: &dyn Fn(usize) -> Vec<Cell>) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    for cells in rows.iter().map(Row::cells) {
+    for cells in (0..row_count).map(cells_of_row) {
         if table.header().is_none() {
             table.set_header(cells.iter().map(|(heading, _)| heading.to_uppercase()));
         }

@@ -17,10 +17,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Key};
+use macula_transport::tasks::TaskSet;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, OwnedMutexGuard};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::{Announced, Directory, DirectoryError};
@@ -150,7 +150,7 @@ impl<D: Directory, R: Records> Announcer<D, R> {
     /// # Errors
     /// The first error that occurred. The remaining records are still updated.
     pub async fn sync_all(self: &Arc<Self>, names: Vec<R::Name>) -> Result<Announced, DirectoryError> {
-        let mut running = JoinSet::new();
+        let mut running = TaskSet::default();
         let mut outcome = Ok(Announced::default());
         let mut rest = names.into_iter().enumerate();
         loop {
@@ -206,7 +206,7 @@ impl<D: Directory, R: Records> Announcer<D, R> {
     /// directory call. Records that are up to date cause no directory calls.
     pub async fn maintain(self: &Arc<Self>) {
         self.sync_later(self.names());
-        let mut running = JoinSet::new();
+        let mut running = TaskSet::default();
         let mut failed = BTreeSet::new();
         let mut pause = BACKOFF.min;
         let mut retry_at = Instant::now();

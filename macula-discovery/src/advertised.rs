@@ -9,10 +9,10 @@ use std::{fmt, io};
 
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Events, report};
+use macula_transport::tasks::TaskSet;
 use macula_transport::{find_ticket, is_global};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -199,7 +199,7 @@ impl Advertiser {
     where
         F: Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
     {
-        let mut lookups = JoinSet::new();
+        let mut lookups = TaskSet::default();
         for host in hosts {
             let lookup = timeout(LOOKUP_TIMEOUT, look_up(host.clone()));
             lookups.spawn(boxed(async move { (host, lookup.await.unwrap_or_else(|late| Err(late.into()))) }));

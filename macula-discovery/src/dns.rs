@@ -16,7 +16,7 @@ use hickory_resolver::{Resolver, TokioResolver};
 use macula_proto::erase::boxed;
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_transport::remember_host_name;
-use tokio::task::JoinSet;
+use macula_transport::tasks::TaskSet;
 use tokio::time::timeout;
 
 use self::srv::{SrvRecord, order_records};
@@ -83,7 +83,7 @@ async fn addresses_of_targets(
     service: &str,
 ) -> io::Result<Vec<SocketAddr>> {
     let records = order_records(records, &mut rand::rng());
-    let mut lookups = JoinSet::new();
+    let mut lookups = TaskSet::default();
     for (index, record) in
         records.into_iter().filter(|record| !record.target.is_empty()).take(TARGETS_MAX).enumerate()
     {

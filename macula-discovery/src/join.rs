@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 
 use macula_proto::erase::boxed;
 use macula_proto::{Clock, Contact, Events, NodeId, report};
+use macula_transport::tasks::TaskSet;
 use macula_transport::{Target, Transport as _, TransportError, is_global};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -159,7 +159,7 @@ impl<M: Mesh> Joiner<M> {
         self.load_saved(&mut plan);
         let mut changes = self.mesh().subscribe();
         let mut save_at = tokio::time::Instant::now() + SAVE_DELAY;
-        let mut attempts: JoinSet<(BootstrapTarget, Outcome)> = JoinSet::new();
+        let mut attempts: TaskSet<(BootstrapTarget, Outcome)> = TaskSet::default();
         let mut due = Vec::new();
         let mut planned = BTreeSet::new();
         let mut review_at = tokio::time::Instant::now();

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
+use macula_transport::tasks::TaskSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::join::plan::BootstrapTarget;
@@ -41,7 +41,7 @@ impl PeerSources {
 
     pub(crate) async fn discovered_addrs_with(&self, mut seeds: BTreeSet<Seed>) -> Vec<SocketAddr> {
         seeds.extend(self.seeds.lock().entries().into_iter().map(|entry| entry.seed));
-        let mut lookups = JoinSet::new();
+        let mut lookups = TaskSet::default();
         for seed in seeds {
             let resolver = self.resolver.clone();
             lookups.spawn(boxed(

@@ -8,9 +8,9 @@ use std::time::Duration;
 use axum::Json;
 use bytes::Bytes;
 use macula::state::{DEPTH_MAX, Edit, EditError, FIELD_BYTES_MAX, Kind, ObjectId, Shared, StateError, View};
+use macula::tasks::TaskSet;
 use macula::{Error, Name, Node, Realm, State};
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
 
 use crate::answer::Replicated;
 use crate::failure::{ErrorCode, Failure};
@@ -316,7 +316,7 @@ pub fn requested_kind(location: &StateLocation) -> Result<Option<Kind>, Failure>
 pub async fn objects(node: &Node, location: &StateLocation) -> Result<Vec<Shared>, Failure> {
     let state: State = node.state_in(realm(node, location.realm.as_deref())?);
     let name = location.check()?;
-    let mut opening = JoinSet::new();
+    let mut opening = TaskSet::default();
     for kind in Kind::ALL {
         opening.spawn(boxed(state.open(ObjectId { name: name.clone(), kind })));
     }

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use macula::config::tls_files::certified_key;
 use macula::data_dir::file::{digest, is_pipe};
 use macula::mesh::version_one_key;
+use macula::tasks::spawn_blocking;
 use macula::{Node, WeakNode};
 use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
@@ -188,8 +189,7 @@ impl Tls {
         }
         let node = self.node.upgrade().ok_or("the node is closed")?;
         let provider = loaded.config.crypto_provider().clone();
-        let task =
-            tokio::task::spawn_blocking(move || self_signed::certificate(&node, KeyType::Rsa, &provider));
+        let task = spawn_blocking(move || self_signed::certificate(&node, KeyType::Rsa, &provider));
         task.await.map_err(|error| error.to_string())?.map(resolver)
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use macula_proto::erase::boxed;
 use macula_proto::{Clock, Contact, Frame, NodeId, Signer, Verifier};
+use macula_transport::tasks::TaskSet;
 use macula_transport::{FairLimiter, PeerEvent, ResetCode, StreamTx as _, Target, Transport, TransportError};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
-use tokio::task::JoinSet;
 
 use crate::driver::SwimDriver;
 use crate::exchange::{self, join_through};
@@ -328,7 +328,7 @@ impl<T: Transport> Membership for Swim<T> {
         self.shared.remember(&seeds);
         self.shared.departed.send_replace(false);
         self.shared.with_machine(|machine, now, _| machine.rejoin(now));
-        let mut attempts = JoinSet::new();
+        let mut attempts = TaskSet::default();
         for target in seeds {
             let shared = self.shared.clone();
             attempts.spawn(boxed(async move { (join_through(&shared, target.clone()).await, target) }));

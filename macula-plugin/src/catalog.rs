@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use macula::plugin::{MODULE_BYTES_MAX, OBJECT_PREFIX, PluginStatus};
 use macula::state::{Kind, Map, View};
+use macula::tasks::spawn_blocking;
 use macula::{Error, Node};
 use macula_proto::sort::CollectTree as _;
-use tokio::task::spawn_blocking;
 
 use crate::bindings::check_plugin_name;
 use crate::deployment::{Deployment, ModuleHash};

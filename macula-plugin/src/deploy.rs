@@ -7,9 +7,9 @@ use bytes::Bytes;
 use macula::authorization::AdminLevel;
 use macula::plugin::{PluginError, PluginInfo, PluginSpec};
 use macula::state::{Map, StateError};
+use macula::tasks::spawn_blocking;
 use macula::{Error, Node};
 use macula_proto::sort::CollectTree as _;
-use tokio::task::spawn_blocking;
 
 use crate::bindings::{Bindings, check_plugin_name};
 use crate::catalog::{self, Entries};

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 
 use macula::plugin::{LogLine, PluginError, PluginStatus};
+use macula::tasks::spawn_blocking;
 use macula::{Node, WeakNode};
 use macula_proto::sort::CollectTree as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::monitor::Monitor;

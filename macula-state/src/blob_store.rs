@@ -10,10 +10,10 @@ use bytes::Bytes;
 use macula_proto::Name;
 use macula_storage::sync_directory;
 use macula_transport::sys::DiskBytes;
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{disk_writes, file};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
-use tokio::task::spawn_blocking;
 
 use crate::error::StateError;
 

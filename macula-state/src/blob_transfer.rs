@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{Frame, FrameKind, NodeId, Realm};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{FairLimiter, ResetCode, StreamRx, StreamTx, Target, Transport};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::blob_index::BlobRecord;

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use macula_proto::{Backoff, Realm, report};
 use macula_storage::Compactor;
+use macula_transport::tasks::{Task, spawn_blocking};
 use macula_transport::{Transport, disk_writes};
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::object::ObjectId;
@@ -101,7 +101,7 @@ struct PendingWrite {
     changes: Arc<Changes>,
     until: SavedUpTo,
     kind: BatchKind,
-    task: JoinHandle<Result<(), StateStoreError>>,
+    task: Task<Result<(), StateStoreError>>,
 }
 
 /// The progress of a full rewrite.

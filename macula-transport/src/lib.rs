@@ -93,6 +93,8 @@ mod realm_key;
 mod shared_task;
 mod signer;
 pub mod sys;
+#[doc(hidden)]
+pub mod tasks;
 mod ticket_search;
 pub mod tls_files;
 mod transport;

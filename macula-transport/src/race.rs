@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::tasks::TaskSet;
 
 /// Returns the result of the first attempt that succeeds, and cancels the others.
 ///
@@ -19,7 +20,7 @@ where
     F: Future<Output = Result<T, E>> + Send + 'static,
 {
     let mut left = attempts.into_iter().peekable();
-    let mut running = JoinSet::new();
+    let mut running = TaskSet::default();
     let mut errors = Vec::new();
     loop {
         if let Some(attempt) = left.next() {

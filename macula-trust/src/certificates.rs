@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Clock, Contact, Events, NodeId, Realm, Signer as _, UnixMillis, report};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{
     Authority, CertificateDer, ChainChecker, Claims, Identity, QuicTransport, Refusal, Transport as _, Trust,
 };
@@ -580,7 +581,7 @@ impl CertificateManager {
         work: impl FnOnce(&MeshFiles) -> Result<T, MeshError> + Send + 'static,
     ) -> Result<T, MeshError> {
         let files = self.files.clone();
-        let working = tokio::task::spawn_blocking(move || work(&files));
+        let working = spawn_blocking(move || work(&files));
         working.await.map_err(|error| MeshError::content(self.files.directory(), &error))?
     }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use macula_proto::{Events, LayerEvent, Severity, report};
 use macula_transport::file::{digest, is_pipe};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{
     BindError, CertificateWarning, Identity, IdentityError, QuicTransport, Refusal, Transport as _, Trust,
     TrustError,
@@ -285,7 +286,7 @@ impl CredentialFiles {
         let id = transport.local().id;
         // A revocation list can be large, so parse it on a blocking thread to avoid delaying the node's
         // traffic.
-        let read = tokio::task::spawn_blocking(move || {
+        let read = spawn_blocking(move || {
             let identity = match files.identity(None) {
                 Ok(identity) if identity.id() == id => Ok(identity),
                 Ok(_) => {
@@ -402,7 +403,7 @@ impl CredentialFiles {
         let closed = self.joined_mesh().map(MeshFiles::closed);
         let files = [self.chain(), self.key(), self.authorities(), self.revoked.clone(), closed];
         let files: Vec<PathBuf> = files.into_iter().flatten().collect();
-        let read = tokio::task::spawn_blocking(move || files.iter().map(|file| digest(file)).collect());
+        let read = spawn_blocking(move || files.iter().map(|file| digest(file)).collect());
         read.await.unwrap_or_default()
     }
 }

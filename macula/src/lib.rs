@@ -189,6 +189,8 @@ pub use error::{Error, StartError};
 #[cfg(feature = "otel")]
 pub use macula_diagnostics::telemetry;
 pub use macula_proto::{Name, NodeId, Realm};
+#[doc(hidden)]
+pub use macula_transport::tasks;
 #[doc(inline)]
 pub use membership::Member;
 pub use node::answer::Answer;

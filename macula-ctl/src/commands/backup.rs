@@ -14,10 +14,10 @@ use macula::backup::{Backup, BackupError, BackupReader, Manifest};
 use macula::config::Config;
 use macula::data_dir::DataDirError;
 use macula::data_dir::file::{create_private_file, sync_all};
+use macula::tasks::spawn_blocking;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::mesh::{TargetNode, target_node};

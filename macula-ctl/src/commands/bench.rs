@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use macula::error::JoinError;
+use macula::tasks::{TaskSet, spawn_blocking};
 use macula::{Node, Realm};
 use macula_console::api::Status;
 use macula_proto::erase::boxed;
 use serde::Serialize;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -130,7 +130,7 @@ impl Mesh {
 
     /// Shuts the nodes down gracefully, so that the mesh does not declare them dead.
     async fn leave(self) {
-        let mut ends: JoinSet<()> = JoinSet::new();
+        let mut ends: TaskSet<()> = TaskSet::default();
         for node in self.nodes {
             ends.spawn(boxed(async move { node.shutdown().await }));
         }
@@ -196,7 +196,7 @@ async fn on_thread<T: Send + 'static, W: Future<Output = Result<T, CliError>>>(
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(CliError::io("benchmark thread"))?.block_on(work())
     };
-    let ended = tokio::task::spawn_blocking(body).await;
+    let ended = spawn_blocking(body).await;
     ended.unwrap_or_else(|error| Err(CliError::broken(format!("a benchmark thread panicked: {error}"))))
 }
 
@@ -241,7 +241,7 @@ impl Progress {
 }
 
 /// Waits for all tasks, and returns early on the first error.
-async fn all<T: 'static>(tasks: &mut JoinSet<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
+async fn all<T: Send + 'static>(tasks: &mut TaskSet<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
     let mut done = Vec::new();
     while let Some(task) = tasks.join_next().await {
         done.push(task.map_err(CliError::broken)??);

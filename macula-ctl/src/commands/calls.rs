@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use data_encoding::BASE64;
 use hyper::Method;
+use macula::tasks::TaskSet;
 use macula_console::api::{Call, CallEvent, CallParts, CallResult, ErrorCode, Provider};
 use macula_proto::erase::boxed;
 use macula_proto::sort::CollectTree as _;
 use serde_json::Value;
-use tokio::task::JoinSet;
 
 use super::ids;
 use super::lines::Lines;
@@ -70,7 +70,7 @@ async fn body(client: &Client, args: &cli::Call) -> Result<Call, CliError> {
 async fn stream(client: &Client, body: &Call) -> Result<(), CliError> {
     let mut events = client.lines_of("/v1/call-stream", body).await?;
     let mut stop_requested = pin!(signals::stop_requested());
-    let mut sending = JoinSet::new();
+    let mut sending = TaskSet::default();
     let sent = Arc::new(AtomicU64::new(0));
     loop {
         let event = tokio::select! {

@@ -9,8 +9,8 @@ use hyper::Method;
 use macula::backup::{BackupError, BackupReader, ExternalFile, Manifest, RestoreOptions, Restored};
 use macula::config::{Config, Origin};
 use macula::data_dir::{BaseDirs, DataDirError};
+use macula::tasks::spawn_blocking;
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 

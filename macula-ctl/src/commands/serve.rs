@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use data_encoding::BASE64;
 use hyper::Method;
+use macula::tasks::TaskSet;
 use macula_console::api::latest::ServeEvent;
 use macula_console::api::{ServePart, ServeReply};
 use macula_proto::erase::boxed;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 
 use super::messages::query;
 use super::program::{Caller, Program};
@@ -46,7 +47,7 @@ pub(crate) async fn serve(client: &Client, args: cli::Serve) -> Result<(), CliEr
         program,
         stream: args.stream,
         id: 0,
-        runs: JoinSet::new(),
+        runs: TaskSet::default(),
         calls: HashMap::new(),
     };
     let outcome = loop {
@@ -83,7 +84,7 @@ struct Serving {
     /// Whether output lines are streamed to the caller.
     stream: bool,
     id: u64,
-    runs: JoinSet<u64>,
+    runs: TaskSet<u64>,
     calls: HashMap<u64, AbortHandle>,
 }
 

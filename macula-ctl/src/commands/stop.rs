@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use macula::tasks::TaskSet;
 use macula_console::api::{HandoverFailure, StopEvent};
 use macula_proto::erase::boxed;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{self, Global};
@@ -74,7 +74,7 @@ impl Row for Stopped {
 /// Stops the nodes concurrently and reports the result for each.
 async fn several(nodes: Vec<(String, Client)>) -> Result<(), CliError> {
     let progress = super::progress("stopping");
-    let mut ends = JoinSet::new();
+    let mut ends = TaskSet::default();
     for (name, client) in nodes {
         ends.spawn(boxed(async move { (name, end(&client).await) }));
     }

@@ -8,9 +8,9 @@ use macula_proto::{
     Capabilities, Clock, Contact, Events, Frame, FrameKind, Gate, Key, NetworkInfo, NodeId, Signer, Verifier,
     wire,
 };
+use macula_transport::tasks::TaskSet;
 use macula_transport::{PeerInfo, ResetCode, StreamRx, StreamTx, Target, Transport};
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
-use tokio::task::JoinSet;
 
 use super::config::KademliaConfig;
 use super::driver::{Command, KademliaDriver, State, contact_of};
@@ -116,7 +116,7 @@ impl<T: Transport> Kademlia<T> {
         let started = tokio::time::Instant::now();
         let mut reached = 0;
         let mut seeds = seeds.into_iter();
-        let mut dials = JoinSet::new();
+        let mut dials = TaskSet::default();
         loop {
             while dials.len() < DIALS_MAX
                 && let Some(seed) = seeds.next()

@@ -5,10 +5,10 @@ use std::time::Duration;
 use macula_dht::kademlia::{Find, Request, Response};
 use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock as _, NodeId, SystemClock, UnixMillis};
+use macula_transport::tasks::TaskSet;
 use macula_transport::{
     PathKind, PeerInfo, QuicTransport, StreamRx as _, StreamTx as _, Target, Transport as _,
 };
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::checkup::network::MTU_MIN;
@@ -27,7 +27,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Connects to the first [`PROBED_MAX`] of the named nodes concurrently, and returns their reports in order.
 pub async fn probe_all(transport: &QuicTransport, nodes: Vec<(String, Target)>) -> Vec<PeerReport> {
-    let mut probes = JoinSet::new();
+    let mut probes = TaskSet::default();
     for (index, (name, target)) in nodes.into_iter().take(PROBED_MAX).enumerate() {
         let transport = transport.clone();
         probes.spawn(boxed(async move {

@@ -9,7 +9,7 @@ use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Realm};
 use macula_rpc::{CallError, Reply};
 use macula_transport::Transport;
-use tokio::task::JoinSet;
+use macula_transport::tasks::TaskSet;
 
 use super::evaluate::Conclusion;
 use super::query::{Query, TraceTarget};
@@ -76,7 +76,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
             entries: local,
             is_cut,
         }];
-        let mut queries = JoinSet::new();
+        let mut queries = TaskSet::default();
         let mut remaining = self.select_nodes(mesh, preferred).into_iter();
         loop {
             while queries.len() < CONCURRENCY_MAX

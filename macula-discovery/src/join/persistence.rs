@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use macula_proto::{Contact, UnixMillis, report};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Transport as _, is_global};
 
 use super::{Anchor, BootstrapPlan, BootstrapTarget, Joiner, Mesh};
@@ -107,7 +108,7 @@ impl<M: Mesh> Joiner<M> {
 
     /// Runs `save` on a blocking thread. Logs only the first of consecutive failures, and the recovery.
     async fn write(&self, path: PathBuf, save: impl FnOnce() -> io::Result<()> + Send + 'static) {
-        let error = match tokio::task::spawn_blocking(save).await {
+        let error = match spawn_blocking(save).await {
             Ok(result) => result.err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         };

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aws_lc_rs::hmac::{Context, HMAC_SHA256, Key};
+use macula::tasks::spawn_blocking;
 use macula_http::source;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
@@ -111,7 +112,7 @@ impl Verifier {
         let verifier = self.clone();
         let password = password.to_vec();
         // The task finishes and records its result even if the client does not wait for it.
-        let hashing = tokio::task::spawn_blocking(move || {
+        let hashing = spawn_blocking(move || {
             let _permits = (credential_turn, source_turn, core);
             let is_right = hashed.matches(&password).ok_or(SignInError::Unavailable)?;
             verifier.hashes.inc();

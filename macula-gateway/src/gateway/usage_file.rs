@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use macula::data_dir::file::{load_or_quarantine, replace_own};
+use macula::tasks::spawn_blocking;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::{Charge, Resource};
 use tokio::time::sleep;
@@ -70,7 +71,7 @@ impl UsageFile {
         let usage = usage(hub);
         let Some(path) = self.path.clone().filter(|_| usage != self.saved) else { return };
         let json = encode(hub);
-        match tokio::task::spawn_blocking(move || replace_own(&path, &json)).await {
+        match spawn_blocking(move || replace_own(&path, &json)).await {
             Ok(Ok(())) => self.saved = usage,
             failure => tracing::debug!(?failure, "could not save the users' usage"),
         }

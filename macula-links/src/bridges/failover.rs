@@ -23,12 +23,12 @@ use macula::gateway::INTERNAL_PROCEDURE_PREFIX;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::{Span, SpanSet};
 use macula::rpc::{CallError, RegisterOptions};
+use macula::tasks::spawn_blocking;
 use macula::{Call, CallRequest, Error, HandlerError, Member, Name, NodeId, Registration, Reply};
 use macula_gateway_core::hash::hash;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::config::Bridge;

@@ -18,7 +18,8 @@ use macula_proto::erase::boxed;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Key, Name, NodeId, Realm, UnixMillis};
 use macula_transport::Transport;
-use tokio::task::{JoinError, JoinSet};
+use macula_transport::tasks::TaskSet;
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 use super::Retainer;
@@ -573,7 +574,7 @@ pub(crate) async fn run_bounded<F>(lookups: impl Iterator<Item = F>) -> Vec<Resu
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let mut running = JoinSet::new();
+    let mut running = TaskSet::default();
     let mut answers = Vec::new();
     for lookup in lookups {
         if running.len() >= LOOKUPS_MAX {

@@ -7,7 +7,7 @@ use macula_dht::Directory;
 use macula_proto::erase::boxed;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
-use tokio::task::JoinSet;
+use macula_transport::tasks::TaskSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::deliver::receipt::Outcome;
@@ -112,7 +112,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let pending = progress.pending.unwrap_or_default();
         let Pending { unacked_copies, full, delivery, outcome: local_outcome, unserved, content, .. } =
             *pending;
-        let mut results: JoinSet<CopyResult> = JoinSet::new();
+        let mut results: TaskSet<CopyResult> = TaskSet::default();
         for unacked_copy in unacked_copies {
             let inner = self.clone();
             results.spawn(boxed(async move {

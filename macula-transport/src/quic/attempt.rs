@@ -12,7 +12,7 @@ use macula_proto::NodeId;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use quinn::{Connection, ConnectionError};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +21,7 @@ use super::path::{RelaySearch, is_virtual};
 use super::tls::{SERVER_NAME, Verdict};
 use super::transport::Inner;
 use crate::TransportError;
+use crate::tasks::TaskSet;
 
 /// Delay before relays are tried, unless the peer is known to be private.
 const RELAY_DELAY: Duration = Duration::from_millis(500);
@@ -93,7 +94,7 @@ impl Attempt {
             self.expected.zip(relays).filter(|(id, search)| inner.paths.has_relays_for(*id, *search));
         let is_udp_blocked = inner.paths.is_udp_blocked();
         let direct_failed = CancellationToken::new();
-        let mut indirect = JoinSet::new();
+        let mut indirect = TaskSet::default();
         let interfaces = inner.paths.advertised_addrs.read().interfaces.clone();
         if let Some((id, search)) = relayed {
             addrs.retain(|addr| !is_private || inner.paths.may_lead_to_private(*addr));
@@ -148,7 +149,7 @@ impl Attempt {
     /// `addr_count` addresses that are still being dialled directly.
     async fn first_result(
         &self,
-        attempts: &mut JoinSet<Option<Handshaken>>,
+        attempts: &mut TaskSet<Option<Handshaken>>,
         addr_count: usize,
     ) -> Handshaken {
         let mut wrong_peers = 0;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Contact, Timestamp};
 use macula_transport::TransportError;
-use tokio::task::JoinSet;
+use macula_transport::tasks::TaskSet;
 
 use super::CertificateManager;
 use super::enrolment::{request_from_successor, request_renewal};
@@ -132,7 +132,7 @@ impl CertificateManager {
     /// Sends a certificate request to all `issuers` concurrently, and installs the first response that
     /// improves on the current certificate. Returns whether a certificate was installed.
     pub(super) async fn catch_up_with(&self, issuers: Vec<Contact>) -> Result<bool, MeshError> {
-        let mut requests = JoinSet::new();
+        let mut requests = TaskSet::default();
         for issuer in issuers {
             let own = self.transport.identity();
             let name = self.name.clone();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Contact, Domain, Frame, FrameKind, NodeId, seal, wire};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{
     Authority, CertificateDer, ChainChecker, Claims, Identity, Refusal, TransportError, Trust, ask_issuer,
     certificate_name, issuer_name,
@@ -194,7 +195,7 @@ pub(super) async fn enrol(
     let enrolled = enrolled?;
     let saved = files.clone();
     let id = ticket.id();
-    let saving = tokio::task::spawn_blocking(move || saved.enrol(&enrolled, Some(id)).map(|()| enrolled));
+    let saving = spawn_blocking(move || saved.enrol(&enrolled, Some(id)).map(|()| enrolled));
     let saved = saving.await.map_err(|error| MeshError::content(files.directory(), &error))?;
     saved.inspect(|enrolled| {
         let mesh = enrolled.authorities.last().map(certificate_name).unwrap_or_default();

@@ -11,6 +11,7 @@ use macula_proto::{
     Clock, Domain, Ed25519Verifier, Events, Frame, FrameKind, NodeId, PublicKey, UnixMillis, decode, open,
     report, wire,
 };
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, Issuer, Refusal};
 
 use super::backup::RecoveryPeriod;
@@ -242,7 +243,7 @@ impl CertificateIssuer {
         let chain = chain.map_err(|error| Refused::Other(error.to_string()))?;
         if let Some(date) = previous.max(store.issued(&id)) {
             let shared = self.shared.clone();
-            let raised = tokio::task::spawn_blocking(move || shared.latest_issue.raise(date)).await;
+            let raised = spawn_blocking(move || shared.latest_issue.raise(date)).await;
             raised.map_err(|error| Refused::Other(error.to_string()))?;
         }
         report!(
@@ -363,7 +364,7 @@ impl CertificateIssuer {
         let revoked_until = self.shared.store.revoked_until(&node);
         let is_revoked = self.shared.store.status(&node) == NodeStatus::Revoked;
         let claims = self.shared.store.renewable(&node).filter(|_| !is_revoked).map(|newest| newest.claims);
-        let redeemed = tokio::task::spawn_blocking(move || {
+        let redeemed = spawn_blocking(move || {
             issuer.invitations().change(|all| {
                 let namesakes = issuer.holders_of(all, &name);
                 let enrollee =

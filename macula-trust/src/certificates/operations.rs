@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Contact, NodeId, Realm, Signer as _, UnixMillis};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Authority, Claims, Identity, Transport as _, certificate_name};
 
 use super::copy_guard::{CopyGuard, Provenance};
@@ -203,7 +204,7 @@ impl CertificateManager {
         act: impl FnOnce(&mut super::invitations::Invitations) -> R + Send + 'static,
     ) -> Result<R, MeshError> {
         let path = self.files.tickets();
-        let changed = tokio::task::spawn_blocking(move || self.issuer.invitations().change(act)).await;
+        let changed = spawn_blocking(move || self.issuer.invitations().change(act)).await;
         changed.map_err(|error| MeshError::content(&path, &error))?.map_err(MeshError::file(&path))
     }
 

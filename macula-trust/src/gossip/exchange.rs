@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::erase::boxed;
+use macula_transport::tasks::spawn_blocking;
 
 use macula_proto::{Capabilities, Frame, FrameKind, NodeId, Timestamp, wire};
 use macula_transport::{
@@ -246,7 +247,7 @@ impl<T: Transport> CertificateGossip<T> {
         if self.store.shared.file.is_some() {
             let store = self.store.clone();
             // The store records a failure.
-            let _ = tokio::task::spawn_blocking(move || store.save()).await;
+            let _ = spawn_blocking(move || store.save()).await;
         }
     }
 

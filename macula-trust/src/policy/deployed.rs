@@ -16,9 +16,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Events, NodeId, Signer, UnixMillis, report};
+use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use self::awaited::AwaitedFlag;

@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Backoff, Frame, FrameKind, NodeId};
+use macula_transport::tasks::TaskSet;
 use macula_transport::{PeerEvent, ResetCode, StreamError, StreamRx, StreamTx, Transport};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::deployed::{DeployedPolicy, Verdict};
@@ -53,7 +53,7 @@ impl DeployedPolicy {
     /// Offers the deployment to the connected peers, until the future is dropped.
     pub async fn spread(self: Arc<Self>, transport: impl Transport) {
         let mut offers: HashMap<NodeId, Offer> = HashMap::new();
-        let mut exchanges = JoinSet::new();
+        let mut exchanges = TaskSet::default();
         loop {
             let now = Instant::now();
             let mut next_retry = None;

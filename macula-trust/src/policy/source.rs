@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::{Clock, Events, Timestamp, report};
+use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -236,8 +237,7 @@ impl PolicySource {
             // Read on a blocking thread, so that disk access does not delay the node's traffic.
             let loader = self.loader;
             let polled = path.clone();
-            let Ok(text) = tokio::task::spawn_blocking(move || read_regular_file(&loader, &polled)).await
-            else {
+            let Ok(text) = spawn_blocking(move || read_regular_file(&loader, &polled)).await else {
                 continue;
             };
             let now = (path, text);
@@ -258,7 +258,7 @@ impl PolicySource {
         let loader = self.loader;
         let last_good = self.last_good.clone();
         let parse = move || read_and_keep(&loader, &last_good, &at, &content);
-        let Ok(policy) = tokio::task::spawn_blocking(parse).await else { return };
+        let Ok(policy) = spawn_blocking(parse).await else { return };
         let mut source = self.source.lock();
         // The policy file may have been switched or reloaded while this one was being parsed.
         let Some(file) = source.file.as_mut().filter(|file| is_changed(file)) else { return };
@@ -353,7 +353,7 @@ mod tests {
                     return;
                 }
                 tokio::time::advance(POLL_INTERVAL).await;
-                tokio::task::spawn_blocking(|| ()).await.unwrap();
+                spawn_blocking(|| ()).await.unwrap();
             }
             panic!("timed out waiting until {what}");
         };

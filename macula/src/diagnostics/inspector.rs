@@ -12,13 +12,15 @@ use macula_membership::names::{self, Names};
 use macula_proto::erase::boxed;
 use macula_proto::{AllowAll, Clock, Ed25519Verifier, Name, NodeId, Realm, Signer, Unwatched};
 use macula_rpc::{Procedures, ProviderInfo, Rpc, RpcConfig};
-use macula_transport::{AddressBook, PeerInfo, QuicConfig, QuicTransport, TokioClock, Transport as _};
+use macula_transport::{
+    AddressBook, AnyTransport, PeerInfo, QuicConfig, QuicTransport, TokioClock, Transport as _,
+};
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::config::Config;
 use crate::error::{BindError, JoinError};
-use crate::layers::RejectAll;
+use crate::layers::{AnyDirectory, RejectAll};
 use crate::{Error, StartError};
 
 /// Capacity of the address book, which only needs to hold the queried nodes.
@@ -48,8 +50,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// ```
 pub struct MeshInspector {
     pub(crate) transport: QuicTransport,
-    directory: Kademlia<QuicTransport>,
-    rpc: Rpc<QuicTransport, Kademlia<QuicTransport>>,
+    // These have the same types as a node's, so that their code is compiled once.
+    directory: Kademlia<AnyTransport>,
+    rpc: Rpc<AnyTransport, AnyDirectory>,
     realm: Realm,
     pub(crate) names: Names,
     pub(crate) resolver: Resolver,
@@ -81,7 +84,7 @@ impl MeshInspector {
 
         let verifier = Arc::new(Ed25519Verifier);
         let (directory, driver) = Kademlia::new(
-            transport.clone(),
+            AnyTransport::from(transport.clone()),
             KademliaConfig::default(),
             signer,
             verifier,
@@ -91,8 +94,14 @@ impl MeshInspector {
         );
         let gate = Arc::new(AllowAll);
         let rpc_config = RpcConfig { seed: rand::random(), ..RpcConfig::default() };
-        let rpc =
-            Rpc::new(transport.clone(), directory.clone(), gate, Arc::new(Unwatched), clock, rpc_config);
+        let rpc = Rpc::new(
+            transport.clone().into(),
+            AnyDirectory::Kademlia(directory.clone()),
+            gate,
+            Arc::new(Unwatched),
+            clock,
+            rpc_config,
+        );
         let realm = config.node.realms.first().cloned().unwrap_or_default();
         let stop = CancellationToken::new();
         tokio::spawn(boxed(driver.run(stop.clone())));

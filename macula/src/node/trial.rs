@@ -9,8 +9,8 @@ use std::time::Duration;
 use macula_membership::{Member, Membership as _};
 use macula_proto::erase::boxed;
 use macula_proto::{NodeId, Reachability, report};
+use macula_transport::tasks::TaskSet;
 use macula_trust::policy::AdminLevel;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{Config, ConfigLedger};
@@ -81,7 +81,7 @@ impl Node {
         if is_advertising && only_at.is_empty() {
             return Err("the node has no address to advertise".into());
         }
-        let mut checks = JoinSet::new();
+        let mut checks = TaskSet::default();
         for witness in self.witnesses(ledger) {
             let check = timeout(CHECK_TIMEOUT, self.clone().handshake_with(witness, only_at.clone()));
             checks.spawn(boxed(async move { (witness, check.await) }));

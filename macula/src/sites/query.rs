@@ -8,8 +8,8 @@ use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::{Clock as _, Frame, FrameKind, NodeId, SystemClock, wire};
 use macula_transport::sys::DiskSpace;
+use macula_transport::tasks::TaskSet;
 use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{BacklogSize, SiteHealth, SiteReport};
@@ -65,7 +65,7 @@ pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
     let key_holders = node.inner.trust_store.key_holders();
     let mut errors = BTreeMap::new();
     errors.extend(live.iter().map(|id| (*id, SiteQueryError::NoAnswer)));
-    let mut queries = JoinSet::new();
+    let mut queries = TaskSet::default();
     for id in live {
         // Only a holder of the authority's key is believed about other nodes. The others may supply a missing name,
         // which a restored server lacks for the nodes that enrolled after its backup.

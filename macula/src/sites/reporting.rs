@@ -6,6 +6,7 @@ use macula_membership::EventError;
 use macula_proto::erase::boxed;
 use macula_proto::spelling::canonical;
 use macula_pubsub::{MissHandler, Payload};
+use macula_transport::tasks::spawn_blocking;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -93,7 +94,7 @@ async fn publish_config(node: WeakNode, difference: Option<ConfigDifference>) {
         publish_entry(node, json!({ "event": "config_changed_at_start", "fields": difference.changed }))
             .await;
     }
-    let _ = tokio::task::spawn_blocking(move || difference.record()).await;
+    let _ = spawn_blocking(move || difference.record()).await;
 }
 
 async fn publish_entry(node: WeakNode, mut entry: Value) {

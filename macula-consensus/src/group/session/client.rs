@@ -9,9 +9,9 @@ use futures_util::StreamExt as _;
 use macula_proto::erase::boxed;
 use macula_proto::{Object, Timestamp, report};
 use macula_transport::Transport;
+use macula_transport::tasks::TaskSet;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -294,7 +294,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
         self.requests.store(0, Ordering::Relaxed);
         self.publish_view(SessionView { session: Some(holder.session()), lease: holder.lease() });
         self.campaign_again(holder.session());
-        let mut answers = JoinSet::new();
+        let mut answers = TaskSet::default();
         let mut out = Vec::new();
         while let Some(deadline) = holder.deadline() {
             tokio::select! {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::Bytes;
+use macula::tasks::TaskSet;
 use macula::{Call, Node, Registration, Reply};
 use macula_proto::erase::boxed;
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 use super::latency::Latency;
 use super::work::{Client, Tally, failures, run};
@@ -37,7 +37,7 @@ pub(super) async fn measure(args: &Rpc, mesh: &mut Mesh) -> Result<(), CliError>
     let request = Bytes::from(vec![0; args.size as usize]);
     let (callers, _offers) = prepared(&stop, prepare(args, mesh, &procedure, &request)).await?;
     let progress = Progress::new(args.calls.get(), &stop);
-    let mut calling = JoinSet::new();
+    let mut calling = TaskSet::default();
     for (node, calls) in callers.into_iter().zip(shares(args.calls.get(), args.callers)) {
         let caller = node.caller(&procedure).map_err(failed)?;
         let clients = (0..args.in_flight).map(|_| Client::Caller(caller.clone(), request.clone())).collect();

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use macula::pubsub::{LagPolicy, Published, SubscribeOptions};
+use macula::tasks::TaskSet;
 use macula::{Message, Node, Subscription};
 use macula_proto::erase::boxed;
 use serde::Serialize;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::latency::{Latencies, Latency};
@@ -99,14 +99,14 @@ pub(super) async fn measure(args: &Pubsub, mesh: &mut Mesh) -> Result<(), CliErr
     let published_all = if args.publishers == 0 { stop.clone() } else { CancellationToken::new() };
 
     let (subscriptions, publishers) = prepared(&stop, prepare(args, mesh, &topic)).await?;
-    let mut receiving = JoinSet::new();
+    let mut receiving = TaskSet::default();
     for messages in subscriptions {
         let progress = progress.clone();
         let done = published_all.clone();
         let alone = (args.publishers == 0).then_some(total);
         receiving.spawn(boxed(on_thread(move || receive(messages, stamp, progress, done, alone))));
     }
-    let mut sending = JoinSet::new();
+    let mut sending = TaskSet::default();
     for (node, messages) in publishers.into_iter().zip(shares(total, args.publishers.max(1))) {
         let size = args.size as usize;
         let rate = args.rate.map(u32::from);

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use macula::directory::Key;
 use macula::rpc::Caller;
+use macula::tasks::TaskSet;
 use macula::{Error, Lock, Log, Node};
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
 
 use super::latency::Latencies;
 use super::{Progress, shares};
@@ -67,7 +67,7 @@ impl Client {
 pub(super) async fn run(clients: Vec<Client>, total: u64, progress: &Progress) -> Result<Tally, CliError> {
     let began = Instant::now();
     let shares = shares(total, clients.len() as u32);
-    let mut working = JoinSet::new();
+    let mut working = TaskSet::default();
     for (client, times) in clients.into_iter().zip(shares) {
         let progress = progress.clone();
         working.spawn(boxed(async move {

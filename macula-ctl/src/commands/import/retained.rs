@@ -5,10 +5,10 @@ use std::io::{self, IsTerminal as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use macula::tasks::TaskSet;
 use macula::{Node, Publish};
 use macula_gateway::{RetainedMessage, RetainedMessages, download_retained_with};
 use macula_proto::erase::boxed;
-use tokio::task::JoinSet;
 
 use crate::cli::ImportMosquitto;
 use crate::error::{CliError, Kind};
@@ -79,7 +79,7 @@ impl Snapshot {
     pub(super) async fn store(self, node: &Node, warnings: &mut Vec<String>) -> usize {
         warnings.extend(self.doubts);
         let mut waiting = self.messages.into_iter();
-        let mut running = JoinSet::new();
+        let mut running = TaskSet::default();
         let mut stored = 0;
         loop {
             for (topic, message) in waiting.by_ref().take(CONCURRENCY - running.len()) {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Parser as _;
 use indicatif::ProgressBar;
+use macula::tasks::TaskSet;
 use macula_console::api::Site;
 use macula_proto::erase::boxed;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, stdin};
 use tokio::process::Command;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::filter;
@@ -96,7 +96,7 @@ async fn run_all(
     let mut must_stop = false;
     for batch in results.chunks_mut(args.batch.map_or(usize::MAX, usize::from)) {
         let mut waiting = 0..batch.len();
-        let mut running = JoinSet::new();
+        let mut running = TaskSet::default();
         loop {
             while !must_stop
                 && running.len() < args.parallel.into()

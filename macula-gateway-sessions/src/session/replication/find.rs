@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::CallError;
+use macula::tasks::TaskSet;
 use macula::{CallRequest, Error, Node, NodeId};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -204,7 +204,7 @@ impl Replication {
         let live = gateways.borrow_and_update().clone();
         let (distant, mut silent): (BTreeSet<_>, BTreeSet<_>) =
             live.into_iter().partition(|id| self.is_distant(id));
-        let mut asked = JoinSet::new();
+        let mut asked = TaskSet::default();
         for id in &silent {
             asked.spawn(boxed(take(self.0.node.clone(), *id, WireName::from(name))));
         }

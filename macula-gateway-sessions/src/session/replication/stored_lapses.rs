@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::data_dir::file::{load_or_quarantine, replace_own};
+use macula::tasks::spawn_blocking;
 use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -92,7 +93,7 @@ impl StoredLapses {
             }
             (report_log.version(), report_log.unreported().clone())
         };
-        let writing = tokio::task::spawn_blocking(move || {
+        let writing = spawn_blocking(move || {
             let result = write(&path, &unreported);
             match &result {
                 Ok(()) => file.version = version,

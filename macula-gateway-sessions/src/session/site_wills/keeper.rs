@@ -11,6 +11,7 @@ use macula::authorization::{Principal, Right};
 use macula::data_dir::file::{load_or_quarantine, replace_own};
 use macula::membership::{Event, MemberState};
 use macula::pubsub::durable::DropReason;
+use macula::tasks::spawn_blocking;
 use macula::{Call, HandlerError, Member, NodeId, Reply};
 use macula_gateway_clients::hash::hash;
 use macula_gateway_clients::publish::{Ingress, publish_as};
@@ -150,7 +151,7 @@ impl Keeper {
             }
             failure.inspect(|error| tracing::warn!(%error, "could not save the wills of a site")).is_none()
         };
-        tokio::task::spawn_blocking(write_all).await.unwrap_or(false)
+        spawn_blocking(write_all).await.unwrap_or(false)
     }
 
     async fn carry_out(self: Arc<Self>, job: Job) {

@@ -19,7 +19,6 @@ use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, IdPrefix, NodeId, wire};
 use quinn::Connection;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::PathKind;
@@ -32,6 +31,7 @@ use crate::quic::certificate::peer_chain;
 use crate::quic::certify;
 use crate::quic::dial::{DialTarget, identify};
 use crate::quic::transport::Inner;
+use crate::tasks::TaskSet;
 use crate::{CloseReason, Refusal, TransportError};
 
 /// The ALPN protocol (RFC 7301) for introductions.
@@ -135,8 +135,10 @@ impl Inner {
         addrs: &[SocketAddr],
         setback: &mut Option<TransportError>,
     ) -> Option<(Connection, SocketAddr)> {
-        let mut requests: JoinSet<_> =
-            addrs.iter().map(|addr| self.clone().request_introduction(issuer, *addr)).collect();
+        let mut requests = TaskSet::default();
+        for addr in addrs {
+            requests.spawn(boxed(self.clone().request_introduction(issuer, *addr)));
+        }
         let mut next = next_introducer(&mut requests, setback).await;
         while let Some((relay, addr)) = next {
             let token = token_of(&relay)?;
@@ -192,7 +194,7 @@ impl Inner {
 /// Waits for the next member that agrees to introduce this node, and stores reported refusals in `setback`.
 /// Cancel-safe.
 async fn next_introducer(
-    requests: &mut JoinSet<Option<Introduction>>,
+    requests: &mut TaskSet<Option<Introduction>>,
     setback: &mut Option<TransportError>,
 ) -> Option<(Connection, SocketAddr)> {
     while let Some(finished) = requests.join_next().await {

@@ -12,7 +12,7 @@ use macula_discovery::{Resolver, Seed, first_to_answer};
 use macula_proto::NodeId;
 use macula_proto::erase::boxed;
 use macula_transport::QuicTransport;
-use tokio::task::JoinSet;
+use macula_transport::tasks::TaskSet;
 use tokio::time::timeout;
 
 const DNS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,7 +53,7 @@ pub(super) async fn probe_address(
 
 /// Checks that the seeds given by name can be resolved.
 pub(super) async fn check_names(resolver: &Resolver, seeds: Vec<Seed>) -> Vec<CheckupFinding> {
-    let mut lookups = JoinSet::new();
+    let mut lookups = TaskSet::default();
     for seed in seeds.into_iter().filter(has_name).take(NAMES_MAX) {
         let resolver = resolver.clone();
         lookups.spawn(boxed(async move {
@@ -71,7 +71,7 @@ pub(super) async fn check_names(resolver: &Resolver, seeds: Vec<Seed>) -> Vec<Ch
 
 /// Returns the addresses of all seeds that can be resolved.
 pub(super) async fn resolve_all(resolver: &Resolver, seeds: Vec<Seed>) -> BTreeSet<SocketAddr> {
-    let mut lookups = JoinSet::new();
+    let mut lookups = TaskSet::default();
     for seed in seeds {
         let resolver = resolver.clone();
         lookups.spawn(boxed(async move { resolve(&resolver, &seed).await.unwrap_or_default() }));

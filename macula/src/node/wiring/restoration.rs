@@ -23,8 +23,8 @@ use macula_proto::{Clock, NodeId, SystemClock, UnixMillis};
 use macula_stream::Durable;
 use macula_transport::AnyTransport;
 use macula_transport::QuicTransport;
+use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula_membership::{Membership as _, Swim};
 use macula_transport::AnyTransport;
 use macula_transport::file::{load_or_quarantine, replace_own};
-use tokio::task::spawn_blocking;
+use macula_transport::tasks::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -15,10 +15,10 @@ use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
 use macula_transport::Transport as _;
 use macula_transport::file::{load_or_quarantine, replace_own};
+use macula_transport::tasks::spawn_blocking;
 use macula_trust::CertificateManager;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

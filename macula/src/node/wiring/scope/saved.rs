@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use macula_proto::{Name, NodeId};
 use macula_pubsub::{Pattern, Scope};
 use macula_transport::file::{load_or_quarantine, replace_own};
+use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -169,7 +170,7 @@ impl ScopeFile {
         let current = self.current.lock().clone();
         let Some(path) = self.path.clone().filter(|_| current != *written) else { return };
         let bytes = serde_json::to_vec(&current).expect("there are no maps");
-        match tokio::task::spawn_blocking(move || replace_own(&path, &bytes)).await {
+        match spawn_blocking(move || replace_own(&path, &bytes)).await {
             Ok(Ok(())) => *written = current,
             Ok(Err(error)) => tracing::warn!(%error, "could not save the members of the scope"),
             // The runtime is shutting down.

@@ -20,6 +20,7 @@ use macula_platform::{REPLICATION_FACTOR, ReplicaNode, StatePeers};
 use macula_proto::pacing::pause_after_scan;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Gate, NetworkInfo, NodeId, Reachability, Realm};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{PathKind, Transport as _, is_global};
 use macula_trust::policy::certified_scope;
 use parking_lot::{Mutex, MutexGuard};
@@ -274,7 +275,7 @@ impl ReplicaRole {
 
     async fn save(&self, standby: Option<BTreeSet<Realm>>) {
         let Some(file) = self.file.clone() else { return };
-        let saved = tokio::task::spawn_blocking(move || write(&file, standby)).await;
+        let saved = spawn_blocking(move || write(&file, standby)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "failed to save this node's role in shared state");
         }
