@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use macula::config::{self, Change, ConfigEdit, Entry, Origin};
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -145,8 +146,8 @@ fn effective_entry(request: &Request, entry: Entry) -> api::ConfigEntry {
     if shown.key != SEEDS {
         return shown;
     }
-    let seeds: BTreeSet<_> = node.operator().seeds().into_iter().map(|entry| entry.seed).collect();
-    let configured: BTreeSet<_> = node.operator().config().bootstrap.seeds.iter().cloned().collect();
+    let seeds: BTreeSet<_> = node.operator().seeds().into_iter().map(|entry| entry.seed).collect_tree();
+    let configured: BTreeSet<_> = node.operator().config().bootstrap.seeds.iter().cloned().collect_tree();
     // The addresses in a ticket are seeds too, and must not hide that the key is saved.
     if seeds == configured || is_saved && seeds.is_superset(&configured) {
         return shown;

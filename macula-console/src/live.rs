@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use macula::WeakNode;
 use macula_http::{Operation, Received};
+use macula_proto::sort::CollectTree as _;
 use tokio::time::{Instant, sleep_until};
 
 use self::source::Watched;
@@ -47,7 +48,7 @@ impl Input for Views {
     async fn read(request: &mut Received) -> Result<Self, Failure> {
         let params: Vec<(String, String)> = request.query()?;
         let views: BTreeSet<_> =
-            params.into_iter().filter(|(name, _)| name == "view").map(|(_, view)| view).collect();
+            params.into_iter().filter(|(name, _)| name == "view").map(|(_, view)| view).collect_tree();
         if views.is_empty() || views.len() > VIEWS_MAX {
             let why = format!("ask for 1 to {VIEWS_MAX} views, as in ?view=members&view=node");
             return Err(Failure::invalid(why));

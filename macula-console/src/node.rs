@@ -9,6 +9,7 @@ use macula::directory::{Key, StepOutcome};
 use macula::pubsub::spelling::{canonical, readable};
 use macula_http::messaging::without_slashes;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -259,7 +260,7 @@ pub(crate) async fn seeds(
     Query(SeedsQuery { all }): Query<SeedsQuery>,
 ) -> Document<Vec<api::Seed>> {
     let seeds: BTreeSet<_> =
-        request.node.operator().seeds().into_iter().map(|entry| entry.seed.to_string()).collect();
+        request.node.operator().seeds().into_iter().map(|entry| entry.seed.to_string()).collect_tree();
     let is_wanted = |row: &api::Seed| all || seeds.contains(&row.addr);
     json(bootstrap_seeds(&request.node).into_iter().filter(is_wanted).collect())
 }

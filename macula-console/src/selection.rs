@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use macula::NodeId;
+use macula_proto::sort::CollectTree as _;
 
 /// Minimum length at which an id prefix is unlikely to match by coincidence.
 const PREFIX_CHARS_MIN: usize = 4;
@@ -135,8 +136,9 @@ fn by_name<'a>(text: &str, candidates: &'a Candidates) -> BTreeSet<&'a str> {
         });
     }
     // Names that differ in case belong to different sites, of which none is preferred.
-    let spellings: BTreeSet<_> = named.iter().map(|id| &candidates[*id].name).collect();
-    let preferred: BTreeSet<&str> = named.iter().copied().filter(|id| candidates[*id].is_preferred).collect();
+    let spellings: BTreeSet<&Option<String>> = named.iter().map(|id| &candidates[*id].name).collect_tree();
+    let preferred: BTreeSet<&str> =
+        named.iter().copied().filter(|id| candidates[*id].is_preferred).collect_tree();
     if spellings.len() == 1 && preferred.len() == 1 { preferred } else { named }
 }
 

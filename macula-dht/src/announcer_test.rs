@@ -79,7 +79,7 @@ async fn found(directory: &Slow, n: u8) -> Option<u8> {
 #[tokio::test(start_paused = true)]
 async fn concurrent_changes_are_coalesced() {
     let (announcer, directory, _) = announcer();
-    let mut changes = JoinSet::new();
+    let mut changes = tokio::task::JoinSet::new();
     for value in 0..100 {
         let announcer = announcer.clone();
         changes.spawn(async move {

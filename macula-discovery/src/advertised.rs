@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, Events, report};
 use macula_transport::tasks::TaskSet;
 use macula_transport::{find_ticket, is_global};
@@ -224,7 +225,7 @@ impl Advertiser {
                 && (!ip.is_loopback() || listen.is_loopback())
                 && (is_dual_stack || ip.is_ipv4() == listen.is_ipv4())
         };
-        let ips: BTreeSet<IpAddr> = addrs.iter().map(SocketAddr::ip).filter(is_usable).collect();
+        let ips: BTreeSet<IpAddr> = addrs.iter().map(SocketAddr::ip).filter(is_usable).collect_tree();
         if ips.is_empty() {
             let found = listed(addrs.iter().map(SocketAddr::ip));
             let message = format!("it resolves to {found}, which peers cannot use to reach {listen}");

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, Contact, Events, NodeId, report};
 use macula_transport::tasks::TaskSet;
 use macula_transport::{Target, Transport as _, TransportError, is_global};
@@ -352,7 +353,7 @@ impl<M: Mesh> Joiner<M> {
         let now = self.shared.clock.now();
         let mut anchors = self.anchor_targets();
         let sources = self.sources.targets().into_iter().map(|(target, _)| target);
-        let targets: BTreeSet<_> = sources.chain(anchors.iter().cloned()).collect();
+        let targets: BTreeSet<_> = sources.chain(anchors.iter().cloned()).collect_tree();
         for removed in planned.difference(&targets) {
             plan.remove(removed);
             self.shared.history.lock().forget(removed);

@@ -10,6 +10,7 @@ use futures_util::stream::{self, Stream};
 use macula::membership::EventError;
 use macula::{Node, NodeId};
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -64,5 +65,5 @@ async fn collect(link: Arc<LinkContext>, queue: mpsc::Sender<Unconfirmed>) {
 
 /// Returns the members that have an outbox. They are identified by the network information they advertise.
 fn current_members(node: &Node) -> BTreeSet<NodeId> {
-    node.operator().member_networks().into_keys().collect()
+    node.operator().member_networks().into_keys().collect_tree()
 }

@@ -16,6 +16,7 @@ use macula::state::StateError;
 use macula::{Error, Node};
 use macula_proto::erase::boxed;
 use macula_proto::report;
+use macula_proto::sort::CollectTree as _;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -101,7 +102,7 @@ impl Reconciler {
         }
         self.save(&records).await;
         let latest: BTreeSet<_> =
-            records.values().filter_map(|it| Some(&it.deployment.release.as_ref()?.module)).collect();
+            records.values().filter_map(|it| Some(&it.deployment.release.as_ref()?.module)).collect_tree();
         self.downloads
             .retain(|hash, download| is_enabled && latest.contains(hash) && !download.is_finished());
         if is_closed && records.values().any(|record| record.deployment.is_mesh_wide()) {

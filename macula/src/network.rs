@@ -112,7 +112,8 @@ impl Operator<'_> {
     /// Returns the live members whose release has neither relays nor an outbox.
     pub fn older_members(self) -> BTreeSet<NodeId> {
         let members = self.node.inner.core.membership.members();
-        let older: BTreeSet<_> = members.iter().filter(|it| it.network().is_none()).map(Member::id).collect();
+        let older: BTreeSet<_> =
+            members.iter().filter(|it| it.network().is_none()).map(Member::id).collect_tree();
         // On a custom transport, which older releases do not support, no member has a network.
         if older.contains(&self.node.node_id()) { BTreeSet::new() } else { older }
     }

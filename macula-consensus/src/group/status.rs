@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_proto::Realm;
+use macula_proto::sort::CollectTree as _;
 use macula_transport::Transport;
 
 use super::member::lineage::RivalGroup;
@@ -82,9 +83,9 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         // A failed engine receives nothing, so its contact times are meaningless.
         let running = member.as_ref().filter(|member| member.group.runs());
         let heard = running.map(|member| member.group.heard()).unwrap_or_default();
-        let unanswered: BTreeSet<_> = silence::silent(&heard).collect();
+        let unanswered: BTreeSet<&VoterId> = silence::silent(&heard).collect_tree();
         let others = self.env.peers.others(&self.realm);
-        let within_reach: BTreeSet<_> = others.into_iter().chain([self.me()]).collect();
+        let within_reach: BTreeSet<_> = others.into_iter().chain([self.me()]).collect_tree();
         // Include the leader's report, which also covers voters whose node is up but not participating.
         let is_heard = |leader: VoterId| leader.node != self.me() && !self.has_lost_leader(&leader.node);
         let reported = self.known().filter(|known| known.leader == leads && leads.is_some_and(is_heard));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NetworkInfo, Reachability, Realm};
 
 use super::HealthFinding;
@@ -48,7 +49,7 @@ impl PlacementFacts {
         let (site, count) = self.majority(|voter| voter.site.filter(|_| voter.is_private()))?;
         let elsewhere = || self.nodes().filter(|node| node.site != Some(site));
         let has_public = elsewhere().any(|node| node.reachability == Reachability::Public);
-        let other_sites: BTreeSet<_> = elsewhere().filter_map(|node| node.site).collect();
+        let other_sites: BTreeSet<_> = elsewhere().filter_map(|node| node.site).collect_tree();
         let can_spread = self.voters.len() > 1 && other_sites.len() > 1;
         (has_public || can_spread).then(|| {
             let message = format!(

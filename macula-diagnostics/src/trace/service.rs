@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_dht::Directory;
 use macula_proto::limits::NAME_BYTES_MAX;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{
     Access, Action, Clock as _, Forbidden, Frame, FrameKind, Gate, Name, NodeId, RateLimit, RateLimiter,
     Realm, SystemClock, Timestamp, wire,
@@ -92,7 +93,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
 
     /// Hides a local subscription, such as a monitoring tool's, from traces and surveys started on any node.
     pub fn hide(&self, subscription: SubscriptionId) {
-        let live: BTreeSet<_> = self.pubsub.subscriptions().iter().map(|info| info.id).collect();
+        let live: BTreeSet<_> = self.pubsub.subscriptions().iter().map(|info| info.id).collect_tree();
         let mut hidden = self.hidden.lock();
         hidden.retain(|id| live.contains(id));
         hidden.insert(subscription);

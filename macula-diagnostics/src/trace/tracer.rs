@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use macula_dht::Directory;
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, Realm};
 use macula_rpc::{CallError, Reply};
 use macula_transport::Transport;
@@ -99,7 +100,7 @@ impl<T: Transport, D: Directory> TraceService<T, D> {
 
     /// Selects the nodes to query: `preferred` first, then connected members, then the remaining members.
     fn select_nodes(&self, mesh: &dyn MeshView, preferred: &[NodeId]) -> Vec<NodeId> {
-        let members: BTreeSet<NodeId> = mesh.members().into_iter().collect();
+        let members: BTreeSet<NodeId> = mesh.members().into_iter().collect_tree();
         let peers = self.transport.peers();
         let connected = peers.iter().map(|peer| peer.id).filter(|id| members.contains(id));
         let candidates = preferred.iter().copied().chain(connected).chain(members.iter().copied());

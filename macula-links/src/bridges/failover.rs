@@ -26,6 +26,7 @@ use macula::rpc::{CallError, RegisterOptions};
 use macula::tasks::spawn_blocking;
 use macula::{Call, CallRequest, Error, HandlerError, Member, Name, NodeId, Registration, Reply};
 use macula_gateway_core::hash::hash;
+use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -300,7 +301,7 @@ impl Failover {
     }
 
     fn members(&self) -> BTreeSet<NodeId> {
-        self.link.hub.node.members().iter().map(Member::id).collect()
+        self.link.hub.node.members().iter().map(Member::id).collect_tree()
     }
 
     fn activity(&self) -> Activity {

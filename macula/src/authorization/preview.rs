@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use macula_membership::Membership as _;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::spelling::{canonical, readable};
 use macula_proto::{AllowAll, Events, NodeId, Realm};
 use macula_trust::policy::NodeGate;
@@ -183,7 +184,7 @@ impl<'a> Preview<'a> {
         let cut_off: BTreeSet<String> = nodes
             .filter(|(id, _)| !self.allows_some(&Principal::Node(*id), &self.realm, Right::State, &objects))
             .map(|(_, label)| label)
-            .collect();
+            .collect_tree();
         (!cut_off.is_empty()).then(|| {
             let rule = rule(Right::State, &objects);
             format!("plugins could not be updated or removed on {}: the node lacks {rule}", listed(&cut_off))
@@ -200,7 +201,7 @@ impl<'a> Preview<'a> {
             .map(|it| readable(it.procedure.as_str()))
             .filter(|procedure| !procedure.starts_with('$'))
             .map(|procedure| format!("`{procedure}`"))
-            .collect();
+            .collect_tree();
         (!forbidden.is_empty())
             .then(|| format!("this node would stop serving {}: it lacks `register`", listed(&forbidden)))
     }

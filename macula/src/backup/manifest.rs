@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use macula_platform::storage::snapshot::Snapshot;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock as _, SystemClock};
 use macula_trust::MeshFiles;
 use serde::{Deserialize, Serialize};
@@ -79,7 +80,8 @@ impl Manifest {
         has_authority_key: bool,
     ) -> Self {
         let data_dir = absolute(directory);
-        let configured: BTreeSet<ExternalFile> = config.entries().iter().flat_map(configured_files).collect();
+        let configured: BTreeSet<ExternalFile> =
+            config.entries().iter().flat_map(configured_files).collect_tree();
         Self {
             format: FORMAT,
             version: VERSION.into(),

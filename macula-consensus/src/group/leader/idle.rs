@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NetworkInfo, NodeId};
 use macula_transport::{StreamRx as _, StreamTx as _, Transport};
 use tokio::time::Instant;
@@ -52,8 +53,10 @@ impl Idleness {
             return;
         }
         let members = || status.voters.iter().chain(&status.learners);
-        let live: BTreeSet<_> =
-            members().filter(|member| **member != status.me && is_live(peers, member)).copied().collect();
+        let live: BTreeSet<_> = members()
+            .filter(|member| **member != status.me && is_live(peers, member))
+            .copied()
+            .collect_tree();
         let is_unchanged = live == self.live && status.last == self.last;
         self.live = live;
         self.last = status.last;
@@ -93,7 +96,7 @@ impl Idleness {
         let connects = is_private(&status.me) && status.voters.contains(&status.me);
         let others =
             status.voters.iter().filter(|voter| connects && **voter > status.me && is_private(voter));
-        let nodes: BTreeSet<_> = others.map(|voter| voter.node).collect();
+        let nodes: BTreeSet<_> = others.map(|voter| voter.node).collect_tree();
         self.connections.retain(|node, _| nodes.contains(node));
         for node in nodes {
             let hold = || AbortOnDropHandle::new(tokio::spawn(boxed(hold_connection(agent.clone(), node))));

@@ -20,6 +20,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use macula_proto::sort::CollectTree as _;
+
 use crate::VoterId;
 use crate::group::leader::location::Location;
 
@@ -253,7 +255,7 @@ fn choose(mut available: Vec<Candidate>, size: usize, stays: fn(&Candidate) -> b
 }
 
 fn ids(candidates: &[Candidate]) -> BTreeSet<VoterId> {
-    candidates.iter().map(|candidate| candidate.id).collect()
+    candidates.iter().map(|candidate| candidate.id).collect_tree()
 }
 
 /// A single membership change.

@@ -265,7 +265,7 @@ impl Planner {
         if voters.is_empty() {
             return Ok(Step::RemoveLearners(learners));
         }
-        let rest: BTreeSet<_> = status.voters.difference(&voters).copied().collect();
+        let rest: BTreeSet<_> = status.voters.difference(&voters).copied().collect_tree();
         if rest.is_empty() {
             return Err(Unwilling::OnlyVoter(node));
         }
@@ -449,7 +449,7 @@ impl Planner {
             gone.is_some_and(|gone| now.since(gone.since) >= self.replace_after)
                 || (self.has_other_store(learner) && !is_gone(learner))
         };
-        let over: BTreeSet<_> = status.learners.iter().filter(is_over).copied().collect();
+        let over: BTreeSet<_> = status.learners.iter().filter(is_over).copied().collect_tree();
         (!over.is_empty()).then_some(Step::RemoveLearners(over))
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{NodeId, Timestamp, decode, wire};
 use prost::Message as _;
 
@@ -70,7 +71,8 @@ pub(crate) fn find_gap(
     sets: &[BTreeSet<VoterId>],
     durable: &BTreeMap<VoterId, DurableState>,
 ) -> Result<u64, Gap> {
-    let silent: BTreeSet<_> = sets.iter().flatten().filter(|voter| !durable.contains_key(voter)).collect();
+    let silent: BTreeSet<&VoterId> =
+        sets.iter().flatten().filter(|voter| !durable.contains_key(voter)).collect_tree();
     if !silent.is_empty() {
         return Err(Gap::Silent(silent.into_iter().map(|voter| voter.node).collect()));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use macula_proto::NodeId;
+use macula_proto::sort::CollectTree as _;
 use macula_transport::Transport;
 
 use super::run::Participant;
@@ -98,8 +99,8 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             reply.storage != NO_STORAGE && (!is_chosen_site || peers.is_eligible(node))
         });
         let others = others.map(|(node, reply)| VoterId { node: *node, storage: reply.storage });
-        let voters: BTreeSet<VoterId> = others.chain([me]).collect();
-        let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
+        let voters: BTreeSet<VoterId> = others.chain([me]).collect_tree();
+        let nodes: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect_tree();
         *self.founders.lock() = nodes.iter().filter(|node| **node != me.node).copied().collect();
         if nodes.iter().any(|node| self.agent.leaves_founding_to(node)) {
             return None;

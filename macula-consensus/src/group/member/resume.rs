@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::NodeId;
+use macula_proto::sort::CollectTree as _;
 use macula_transport::Transport;
 
 use super::run::Participant;
@@ -77,7 +78,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             self.audit.note_start().await?;
         }
         let sets = recovery::voters(&**store, key)?;
-        let voters: BTreeSet<VoterId> = sets.iter().flatten().copied().collect();
+        let voters: BTreeSet<VoterId> = sets.iter().flatten().copied().collect_tree();
         // Publish the stored group, so that peers do not found another and this node can query its voters.
         if self.agent.known().is_none() && !voters.is_empty() {
             self.agent.learn(self.agent.me(), &replica.info(voters.iter().copied().collect()));

@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 
 use macula_proto::NodeId;
+use macula_proto::sort::CollectTree as _;
 use macula_transport::Transport;
 
 use super::refresh::{RIVAL_SCAN_INTERVAL, RivalScan};
@@ -62,7 +63,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Queries only the nodes that there is a reason to query.
     pub(crate) async fn scan_while_quiet(&self, status: &GroupStatus, last: &mut RivalScan) {
         let now = self.agent.env.clock.now();
-        let mut targets: BTreeSet<_> = self.newcomers(last, status.is_leader()).into_iter().collect();
+        let mut targets: BTreeSet<_> = self.newcomers(last, status.is_leader()).into_iter().collect_tree();
         targets.extend(self.agent.state.lock().rival_hint.take());
         let is_due = now.since(last.at) >= REFRESH_INTERVAL_MAX;
         if is_due && status.is_leader() {
@@ -81,7 +82,8 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Returns the next nodes that have not been queried since they appeared, and marks them as queried. A
     /// member that `is_responsible` does so even if traffic must be saved.
     fn newcomers(&self, last: &mut RivalScan, is_responsible: bool) -> Vec<NodeId> {
-        let others: BTreeSet<NodeId> = self.agent.env.peers.others(&self.agent.realm).into_iter().collect();
+        let others: BTreeSet<NodeId> =
+            self.agent.env.peers.others(&self.agent.realm).into_iter().collect_tree();
         last.queried.retain(|node| others.contains(node));
         let newcomers: Vec<NodeId> = others.difference(&last.queried).copied().collect();
         if !newcomers.is_empty() && !is_responsible && self.agent.saves_traffic() {

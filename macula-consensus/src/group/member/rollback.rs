@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Frame, FrameKind, NodeId, Timestamp, wire};
 use macula_transport::Transport;
 use parking_lot::Mutex;
@@ -288,7 +289,7 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
             let is_met = || self.disks.lock().met(&voter.node).is_some();
             **voter != status.me && !self.agent.env.peers.is_gone(&voter.node) && (is_due || !is_met())
         };
-        let targets: BTreeSet<VoterId> = status.voters.iter().filter(is_target).copied().collect();
+        let targets: BTreeSet<VoterId> = status.voters.iter().filter(is_target).copied().collect_tree();
         if targets.is_empty() {
             return Ok(());
         }

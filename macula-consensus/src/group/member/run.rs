@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, NodeId, Timestamp, report};
 use macula_transport::Transport;
 use parking_lot::Mutex;
@@ -239,7 +240,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let is_live =
             |node: &NodeId| *node != self.agent.me() && peers.is_present(node) && !peers.is_gone(node);
         let mut targets: BTreeSet<_> =
-            known.leader.map(|leader| leader.node).into_iter().filter(is_live).collect();
+            known.leader.map(|leader| leader.node).into_iter().filter(is_live).collect_tree();
         if targets.is_empty() {
             targets.extend(known.voters.iter().map(|voter| voter.node).filter(is_live));
         }

@@ -8,6 +8,7 @@ use macula_diagnostics::checkup::production::{
     count_seed_nodes,
 };
 use macula_diagnostics::probe::{descriptors, host};
+use macula_proto::sort::CollectTree as _;
 use macula_trust::MeshFiles;
 
 use super::resolve::resolve_all;
@@ -125,7 +126,7 @@ impl Node {
             self.operator().config_entries().into_iter().filter(|entry| entry.origin == Origin::Runtime);
         let has_added_seeds = self.operator().seeds().iter().any(|entry| entry.origin == SeedOrigin::Runtime);
         let keys = changed.map(|entry| entry.key.name).chain(has_added_seeds.then_some("bootstrap.seeds"));
-        keys.collect::<BTreeSet<_>>().into_iter().collect()
+        keys.collect_tree::<BTreeSet<&str>>().into_iter().collect()
     }
 }
 

@@ -390,7 +390,7 @@ fn settings(
     data: Option<&DataDir>,
 ) -> CoordinationConfig {
     let platform = &config.platform;
-    let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect();
+    let founders: BTreeSet<NodeId> = platform.founders.iter().copied().collect_tree();
     // A ticket is needed only once, so a node that joined with one usually restarts without it.
     let has_ticket = config.bootstrap.ticket.is_some()
         || data.is_some_and(|data| MeshFiles::of(data.path()).used_ticket().is_some());

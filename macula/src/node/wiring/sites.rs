@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_membership::{EventError, MemberState, Membership as _};
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
 use macula_transport::Transport as _;
 use macula_transport::file::{load_or_quarantine, replace_own};
@@ -137,7 +138,7 @@ impl SiteKeeper {
         let invitations = self.manager.iter().flat_map(|manager| manager.invitations());
         let uses = invitations.flat_map(|invitation| invitation.used);
         let mut excluded: BTreeSet<NodeId> =
-            uses.filter(|used| used.at >= since).map(|used| used.node).collect();
+            uses.filter(|used| used.at >= since).map(|used| used.node).collect_tree();
         excluded.insert(self.core.transport.local().id);
         let store = &self.core.peer_view.trust_store;
         let roster = self.updated();

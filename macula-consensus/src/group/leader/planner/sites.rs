@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, NetworkInfo, NodeId, Timestamp};
 
 use super::{CAUGHT_UP_ENTRIES, LEARNERS_MAX, Planner, Presence};
@@ -103,7 +104,7 @@ impl Planner {
         let is_due = sites.searched.is_none_or(|at| now.since(at) >= SEARCH_INTERVAL);
         let Some(mut placement) = sites.placement.take().filter(|_| is_due) else { return Vec::new() };
         sites.searched = Some(now);
-        let mut unasked: BTreeSet<_> = others().into_iter().collect();
+        let mut unasked: BTreeSet<_> = others().into_iter().collect_tree();
         sites.prompted.retain(|node, _| unasked.contains(node));
         unasked.retain(|node| {
             !sites.locations.contains(node)

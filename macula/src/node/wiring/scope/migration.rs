@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
+use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, Name, NodeId, Reachability};
 use macula_pubsub::Pattern;
 use tokio::time::{sleep, timeout};
@@ -71,7 +72,7 @@ impl ScopeMember {
         let scope = &self.scope;
         let is_public = |it: &&Member| it.network().is_some_and(|it| it.reachability == Reachability::Public);
         let servers: BTreeSet<NodeId> =
-            core.membership.members().iter().filter(is_public).map(Member::id).collect();
+            core.membership.members().iter().filter(is_public).map(Member::id).collect_tree();
         let root = scope.prefix().as_str().trim_end_matches(|c| c != '.');
         let rename = |topic: &Name, publisher: &NodeId| {
             let new = scope.mesh_name(topic).ok().filter(|new| new != topic)?;

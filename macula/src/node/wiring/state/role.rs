@@ -314,7 +314,8 @@ impl StatePeers for ReplicaRole {
     }
 
     fn omitted_keepers(&self, realm: &Realm) -> Vec<ReplicaNode> {
-        let used: BTreeSet<_> = self.keepers(realm).into_iter().map(|(replica, _)| replica.node).collect();
+        let used: BTreeSet<_> =
+            self.keepers(realm).into_iter().map(|(replica, _)| replica.node).collect_tree();
         let offered = self.peers.keepers(realm).into_iter().map(|(replica, _)| replica);
         let me = self.peers.transport.local().id;
         offered.filter(|replica| replica.node != me && !used.contains(&replica.node)).collect()
@@ -330,7 +331,7 @@ impl StatePeers for ReplicaRole {
         let is_optional =
             |member: &&Member| is_behind_nat(member) && (has_server || uplink_of(member).is_expensive());
         let optional: BTreeSet<_> =
-            self.peers.membership.gone_members().iter().filter(is_optional).map(Member::id).collect();
+            self.peers.membership.gone_members().iter().filter(is_optional).map(Member::id).collect_tree();
         failed.retain(|id| !optional.contains(id));
         failed
     }
@@ -434,7 +435,8 @@ fn write(file: &Path, standby: Option<BTreeSet<Realm>>) -> io::Result<()> {
 /// Returns whether the `failed` replicas could hold a whole shard and outnumber the `live` ones. Replicas
 /// behind a NAT do not count, since the public nodes store everything that they do.
 fn is_minority(live: usize, failed: &[NodeId], gone: &[Member]) -> bool {
-    let private: BTreeSet<_> = gone.iter().filter(|member| is_behind_nat(member)).map(Member::id).collect();
+    let private: BTreeSet<_> =
+        gone.iter().filter(|member| is_behind_nat(member)).map(Member::id).collect_tree();
     let count = failed.iter().filter(|id| !private.contains(*id)).count();
     count >= REPLICATION_FACTOR && count > live
 }
@@ -457,7 +459,7 @@ fn ipv6_prefixes(member: &Member) -> BTreeSet<u128> {
         IpAddr::V6(ip) if is_global(addr.ip()) => Some(ip.to_bits() >> 64),
         _ => None,
     });
-    prefixes.collect()
+    prefixes.collect_tree()
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ impl MeshView {
     /// Updates the servers and the newcomers from the current and the `gone` members.
     pub(super) fn update(&mut self, now: Instant, members: &[Member], gone: &[Member]) {
         let mut servers: BTreeSet<_> =
-            present(members).filter(|it| self.is_server(it)).map(Member::id).collect();
+            present(members).filter(|it| self.is_server(it)).map(Member::id).collect_tree();
         let has_server = !servers.is_empty();
         // A server that has restarted is undecided for a moment.
         let restarted = present(members).filter(|it| is_undecided(it) && self.offered_by(it) == Some(true));
