@@ -41,6 +41,8 @@ pub(crate) enum DialTarget {
     Replace(NodeId, usize),
     /// Like [`DialTarget::Replace`], but only through a tunnel, and only if the old connection stays silent.
     Tunnel(NodeId, usize),
+    /// A direct connection through a punched hole. A tunnel that opens meanwhile does not complete it.
+    Direct(NodeId),
 }
 
 impl DialTarget {
@@ -54,6 +56,7 @@ impl DialTarget {
             | Self::Retry(id)
             | Self::Leg(id)
             | Self::OnBehalf(id)
+            | Self::Direct(id)
             | Self::Replace(id, _)
             | Self::Tunnel(id, _) => Some(*id),
             Self::Address(_) => None,
@@ -64,7 +67,7 @@ impl DialTarget {
         match self {
             Self::Peer(_) | Self::Retry(_) => Some(RelaySearch::Any),
             Self::OnBehalf(_) => Some(RelaySearch::Advertised),
-            Self::Address(_) | Self::Leg(_) | Self::Replace(..) | Self::Tunnel(..) => None,
+            Self::Address(_) | Self::Leg(_) | Self::Replace(..) | Self::Tunnel(..) | Self::Direct(_) => None,
         }
     }
 
@@ -72,6 +75,7 @@ impl DialTarget {
     pub(crate) fn is_met_by(&self, link: &Link) -> bool {
         match self {
             Self::Leg(_) => link.path.kind != PathKind::Relayed,
+            Self::Direct(_) => link.path.kind == PathKind::Direct && !link.is_silent(),
             Self::Replace(_, old) | Self::Tunnel(_, old) => link.connection.stable_id() != *old,
             // The peer may have moved from the address of its silent connection to this one.
             Self::Address(_) => link.silent_for().is_none(),
@@ -231,7 +235,11 @@ impl Inner {
                 // Record the address that worked, even if the peer does not advertise it. A punched hole is
                 // not worth recording, since it closes with the connection.
                 self.book.learn(&peer.contact);
-                if dialled == addr && !matches!(target, DialTarget::Replace(..) | DialTarget::Tunnel(..)) {
+                let is_replacement = matches!(
+                    target,
+                    DialTarget::Replace(..) | DialTarget::Tunnel(..) | DialTarget::Direct(_)
+                );
+                if dialled == addr && !is_replacement {
                     self.book.learn(&Contact::new(id, addr));
                 }
                 Ok(self.add(reservation, id, connection, peer, Origin::Dialled(dialled)))

@@ -157,7 +157,8 @@ impl Inner {
             let hop_limit = HOP_LIMITS[history.failures as usize % HOP_LIMITS.len()];
             let link = link.clone();
             self.spawn_job(Job::Punch(link.id), move |inner| async move {
-                if inner.punch(&link, hop_limit).await.is_none() {
+                // An exchange that has ended with its connection says nothing about the path.
+                if inner.punch(&link, hop_limit).await.is_none() && !link.is_closed() {
                     inner.paths.note_punch(&link, false, None);
                 }
             });
@@ -230,7 +231,7 @@ impl Inner {
         targets: Vec<SocketAddr>,
         dials: bool,
     ) -> Option<()> {
-        let replacement = DialTarget::replacing(link);
+        let replacement = DialTarget::Direct(link.id);
         let probed = timeout(PROBE_TIME, prober.first_answer(|| targets.clone())).await;
         let addr = probed.ok().filter(|addr| !is_virtual(*addr))?;
 
