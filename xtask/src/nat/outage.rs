@@ -18,6 +18,8 @@ const MESSAGES: u64 = 10_000;
 const PAYLOAD_BYTES: usize = 255;
 /// Longest random extension of an outage, which spreads its end over the cycle of redials.
 const EXTENSION_MAX: Duration = Duration::from_secs(8);
+/// Resolution of the measured times. A transfer takes about six seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 const START_MAX: Duration = Duration::from_secs(2);
 const UTILISATION_PERCENT_MIN: u64 = 80;
@@ -78,8 +80,12 @@ fn backlog(node: &Client) -> Result<u64, String> {
 
 /// Waits until `node` holds at least `count` messages, and returns their number.
 fn wait_for_backlog(node: &Client, count: u64) -> Result<u64, String> {
-    retry(TIMEOUT, || match backlog(node)? {
-        stored if stored >= count => Ok(stored),
-        stored => Err(format!("{} has stored {stored} of {count} messages", node.name)),
-    })
+    let begun = Instant::now();
+    loop {
+        match backlog(node)? {
+            stored if stored >= count => return Ok(stored),
+            _ if begun.elapsed() < TIMEOUT => thread::sleep(POLL_INTERVAL),
+            stored => return Err(format!("{} has stored {stored} of {count} messages", node.name)),
+        }
+    }
 }
