@@ -107,7 +107,11 @@ async fn join_and_record(
     } else if recorded.is_some() || has_groups() {
         inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
     } else if let Some(within) = within.filter(|_| !message.is_retained) {
-        inner.discovery.arrived_within(within).await?;
+        if is_confined_to_site(inner, message) {
+            inner.discovery.site_found_by(OFFLINE_AFTER).await;
+        } else {
+            inner.discovery.arrived_within(within).await?;
+        }
     } else {
         wait_for_join(inner).await?;
     }
@@ -117,6 +121,15 @@ async fn join_and_record(
     }
     let mode = Mode { is_acknowledged: within.is_some(), skips_join: true, ..Mode::default() };
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
+}
+
+/// Returns whether only the node's scope can receive a message now, because it is not exported or the join has failed.
+fn is_confined_to_site(inner: &Inner, message: &Publish) -> bool {
+    let realm = message.realm.as_ref().unwrap_or(&inner.realm);
+    inner.core.scope.as_ref().filter(|_| !inner.discovery.has_arrived()).is_some_and(|member| {
+        member.scope.contains(realm, message.topic.as_str())
+            && (!member.scope.may_leave(realm, &message.topic) || inner.discovery.failure().is_some())
+    })
 }
 
 /// Returns whether a message would only be kept in memory for the durable subscriptions, without waiting for their nodes.

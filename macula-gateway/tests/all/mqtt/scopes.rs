@@ -567,3 +567,20 @@ async fn a_slow_uplink_does_not_hold_up_retained_values() {
     sleep(MINUTE).await;
     assert_eq!(retained(&server, "sites/van/z/#").await, NOTHING);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_request_reaches_the_devices_after_a_restart_without_the_uplink() {
+    let (world, _server) = World::start().await;
+    let lan = world.lan(1);
+    stop(settled(world.scoped(&lan, "van")).await, &lan).await;
+    set_uplink(&lan, false).await;
+    let van = settled(world.scoped(&lan, "van")).await;
+    let mut lamp = subscriber(&van, clean("lamp"), "#").await;
+    for topic in ["sites.van.home.door", "sites.van.z.lamp"] {
+        let message = Publish::to(topic.parse().unwrap(), macula::Payload::new("on")).all_or_none();
+        let acknowledged =
+            promptly(topic, van.node().publish_acknowledged(message, 10 * SECOND)).await.unwrap();
+        assert_eq!(acknowledged.unresolved, 0, "{topic}");
+    }
+    assert_eq!(received(&mut lamp).await, ["home/door on", "z/lamp on"]);
+}
