@@ -5,6 +5,7 @@
 //! wants. With `gateway.merge_filters`, above a higher one, any patterns with a common prefix become `devices.#`.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher as _;
 
 use macula::pubsub::Pattern;
 
@@ -17,16 +18,16 @@ const PER_PREFIX_MAX: usize = 2_048;
 /// Maximum number of segments in such a prefix.
 const PREFIX_SEGMENTS_MAX: usize = 4;
 
-/// Counts patterns by their [shapes].
+/// Counts patterns by the hashes of their [shapes], which take less memory than the text.
 #[derive(Default)]
-pub(super) struct SimilarPatterns(HashMap<Box<str>, usize>);
+pub(super) struct SimilarPatterns(HashMap<u64, usize>);
 
 impl SimilarPatterns {
     /// Returns a wildcard pattern to use instead of `pattern` if there are too many similar ones.
     pub(super) fn wider(&self, pattern: &Pattern, by_prefix: bool) -> Option<Pattern> {
         let is_common = |shape: &String| {
             let count_max = if shape.ends_with('#') { PER_PREFIX_MAX } else { SIMILAR_MAX };
-            self.0.get(shape.as_str()).is_some_and(|count| *count >= count_max)
+            self.0.get(&self.key(shape)).is_some_and(|count| *count >= count_max)
         };
         shapes(pattern).filter(|shape| by_prefix || !shape.ends_with('#')).find(is_common)?.parse().ok()
     }
@@ -34,20 +35,25 @@ impl SimilarPatterns {
     /// Counts a pattern that is subscribed individually.
     pub(super) fn add(&mut self, pattern: &Pattern) {
         for shape in shapes(pattern) {
-            *self.0.entry(shape.into()).or_default() += 1;
+            *self.0.entry(self.key(&shape)).or_default() += 1;
         }
     }
 
     /// Reverses [`add`](Self::add).
     pub(super) fn remove(&mut self, pattern: &Pattern) {
         for shape in shapes(pattern) {
-            if let Some(count) = self.0.get_mut(shape.as_str()) {
+            let key = self.key(&shape);
+            if let Some(count) = self.0.get_mut(&key) {
                 *count -= 1;
                 if *count == 0 {
-                    self.0.remove(shape.as_str());
+                    self.0.remove(&key);
                 }
             }
         }
+    }
+
+    fn key(&self, shape: &str) -> u64 {
+        self.0.hasher().hash_one(shape)
     }
 }
 

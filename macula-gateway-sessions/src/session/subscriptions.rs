@@ -24,7 +24,8 @@ use crate::store::SavedSubscription;
 /// The subscriptions of one session.
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    by_place: SmallMap<Place, Subscribed>,
+    /// The values are boxed, because half of the slots in a tree's nodes may be empty.
+    by_place: SmallMap<Place, Box<Subscribed>>,
     /// Whether any subscription has set `no_local`.
     has_no_local: bool,
     /// Whether any subscription has had QoS 2.
@@ -93,11 +94,11 @@ impl Subscriptions {
     }
 
     pub(super) fn get(&self, place: &Place) -> Option<&Subscribed> {
-        self.by_place.get(place)
+        self.by_place.get(place).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, place: &Place) -> Option<&mut Subscribed> {
-        self.by_place.get_mut(place)
+        self.by_place.get_mut(place).map(Box::as_mut)
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Place> {
@@ -105,11 +106,11 @@ impl Subscriptions {
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Subscribed> {
-        self.by_place.values()
+        self.by_place.values().map(Box::as_ref)
     }
 
     pub(super) fn into_values(self) -> impl Iterator<Item = Subscribed> {
-        self.by_place.into_values()
+        self.by_place.into_values().map(|subscribed| *subscribed)
     }
 
     /// Adds a subscription, and returns the one that it replaces, whose provenance it keeps.
@@ -118,13 +119,13 @@ impl Subscriptions {
         self.has_exactly_once |= subscribed.subscription.qos == QoS::ExactlyOnce;
         subscribed.provenance =
             self.get(&place).map_or(subscribed.provenance, |replaced| replaced.provenance);
-        let replaced = self.by_place.insert(place, subscribed);
+        let replaced = self.by_place.insert(place, Box::new(subscribed)).map(|replaced| *replaced);
         self.update_charge();
         replaced
     }
 
     fn remove(&mut self, place: &Place) -> Option<Subscribed> {
-        self.by_place.remove(place).inspect(|_| self.update_charge())
+        self.by_place.remove(place).map(|removed| *removed).inspect(|_| self.update_charge())
     }
 
     pub(super) const fn charge(&self) -> Option<&Charge> {

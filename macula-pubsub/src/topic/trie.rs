@@ -15,7 +15,6 @@
 //! `#.*`, `*.#.#`) are normalized so that a `#` is never followed by another wildcard.
 
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 
 use macula_proto::{Name, SmallMap};
 
@@ -45,7 +44,7 @@ pub struct Trie<K, V> {
 
 #[derive(Clone, Debug)]
 struct Node<K, V> {
-    literals: SmallMap<Arc<str>, usize>,
+    literals: SmallMap<Box<str>, usize>,
     /// The `*` child. Its index is not zero, because the root has no parent.
     one: Option<NonZeroUsize>,
     many: Option<NonZeroUsize>,
