@@ -11,6 +11,9 @@ use super::report_log::{Excerpt, ReportLog, Unreported};
 /// Upper bound on the time between a gateway becoming unreachable and this one noticing.
 const DETECTION_DELAY: Duration = Duration::from_secs(15);
 
+/// Time within which a restarted gateway finds the gateways that it can reach.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(5);
+
 /// Maximum number of keys in a [`Journal`].
 const KEYS_MAX: usize = 4_096;
 
@@ -102,7 +105,7 @@ impl Lapses {
 
     pub fn published(&mut self, topic: &Name, now: Duration) {
         self.report_log.add_topic(topic.as_str(), false);
-        if !self.gateways.is_empty() {
+        if !self.report_log.unreported().is_empty() {
             self.published.record(topic, now);
         }
     }
@@ -205,10 +208,15 @@ impl Lapses {
             // A new gateway may have been running for a while on the other side of a partition.
             let met_at = restarted.get(id).map_or(now, |earlier| earlier.met_at);
             let requested = self.requests.get(id).map(|since| Lapse::requested(*since, met_at));
+            // A gateway that only the previous run has seen was absent since the start.
+            let was_absent = now > DISCOVERY_DELAY
+                && !restarted.contains_key(id)
+                && self.report_log.unreported().contains_key(id);
+            let messages = was_absent.then_some(Duration::ZERO);
             let gateway = self.gateways.entry(*id).or_insert_with(|| Gateway {
                 instance: *instance,
                 met_at,
-                lapse: Lapse { request: Some(Duration::ZERO), ..requested.unwrap_or_default() },
+                lapse: Lapse { request: Some(Duration::ZERO), messages, ..requested.unwrap_or_default() },
                 ..Gateway::default()
             });
             // A restarted gateway must not repeat the wills that were published in its absence.
@@ -460,6 +468,16 @@ mod tests {
         // Its own request crosses the report, and must not disconnect the client a second time.
         lapses.requested(&other(), at(60), at(124));
         assert!(lapses.due(at(124))[0].wills.is_empty());
+    }
+
+    #[test]
+    fn a_gateway_that_was_absent_at_a_restart_has_missed_the_messages_since() {
+        for (found_secs, topics) in [(2, 0), (20, 1)] {
+            let mut lapses = Lapses::restore(met().report_log().unreported().clone());
+            lapses.published(&topic("early"), at(1));
+            lapses.update(&[(other(), 1)].into(), at(found_secs));
+            assert_eq!(lapses.due(at(found_secs))[0].topics.keys.len(), topics);
+        }
     }
 
     #[test]
