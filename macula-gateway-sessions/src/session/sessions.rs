@@ -256,13 +256,28 @@ impl Sessions {
     /// Deletes a will from its session once it is published.
     async fn finish_will(self, session: Arc<Session>) {
         self.wills().all_published(&session.name).await;
-        let is_current = self.known(&session.name).is_some_and(|it| Arc::ptr_eq(&it, &session));
+        if self.wills().retries_of(&session.name).is_none() {
+            return self.delete_will(&session);
+        }
+        // A shutdown must not wait for a full disk. The next run or a replica then publishes the will.
+        let closed = self.node().closed();
+        tokio::spawn(boxed(closed.run_until_cancelled_owned(async move {
+            while let Some(retries) = self.wills().retries_of(&session.name) {
+                retries.cancelled().await;
+                self.wills().all_published(&session.name).await;
+            }
+            self.delete_will(&session);
+        })));
+    }
+
+    fn delete_will(&self, session: &Arc<Session>) {
+        let is_current = self.known(&session.name).is_some_and(|it| Arc::ptr_eq(&it, session));
         let mut state = session.state.lock();
         if is_current && std::mem::take(&mut state.stored.is_will_under_way) {
             state.will = None;
             if state.expires_after.is_zero() {
                 drop(state);
-                self.end_now(&session);
+                self.end_now(session);
             } else {
                 state.changed();
             }

@@ -48,6 +48,8 @@ pub struct Wills {
     tasks: TaskTracker,
     /// Cancelled when the session's latest will is published.
     latest: Mutex<HashMap<SessionName, CancellationToken>>,
+    /// Cancelled when the retries of the session's latest will have ended.
+    retries: Mutex<HashMap<SessionName, CancellationToken>>,
     registrations: Mutex<Registrations>,
     /// Signalled when a session may have gained or lost its will.
     pub(super) changed: Notify,
@@ -74,6 +76,7 @@ impl Wills {
             host,
             tasks: TaskTracker::new(),
             latest: Mutex::default(),
+            retries: Mutex::default(),
             registrations: Mutex::default(),
             changed: Notify::new(),
             undeposited: AtomicUsize::new(0),
@@ -154,7 +157,9 @@ impl Wills {
             if let Err(error) = result {
                 tracing::warn!(user = %rights.user(), %error, "could not publish a client's will");
                 if loss_reason(&error).is_some() || may_retry(&spare, &error) {
-                    let retrying = wills.clone().recover(name.clone(), rights, spare, error);
+                    let ended = CancellationToken::new();
+                    wills.retries.lock().insert(name.clone(), ended.clone());
+                    let retrying = wills.clone().recover(name.clone(), rights, spare, error, ended);
                     tokio::spawn(boxed(wills.host.node().closed().run_until_cancelled_owned(retrying)));
                 }
             }
@@ -163,11 +168,7 @@ impl Wills {
                 wills.host.replication().will_was_late(&name);
                 wills.host.replication().save_lapses().await;
             }
-            published.cancel();
-            let mut latest = wills.latest.lock();
-            if latest.get(&name).is_some_and(CancellationToken::is_cancelled) {
-                latest.remove(&name);
-            }
+            signal_end(&wills.latest, &name, &published);
         };
         self.spawn(publish);
     }
@@ -179,13 +180,14 @@ impl Wills {
         self.host.publish(rights, message).await
     }
 
-    /// Retries a will that could not be stored. It is listed as lost meanwhile, because it would not survive a restart.
+    /// Retries a will that could not be stored. It is listed as lost meanwhile, because it may not survive a restart.
     async fn recover(
         self: Arc<Self>,
         name: SessionName,
         rights: Arc<Rights>,
         message: Outgoing,
         error: PublishFailure,
+        ended: CancellationToken,
     ) {
         let proxy = self.host.node().operator().proxy();
         let generation = proxy.loss_list_generation();
@@ -199,6 +201,12 @@ impl Wills {
         if may_retry(&message, &error) && self.retry(&name, &rights, message).await {
             count(-1);
         }
+        signal_end(&self.retries, &name, &ended);
+    }
+
+    /// Returns the signal for the end of the retries, if a session's will could not be stored.
+    pub(super) fn retries_of(&self, name: &SessionName) -> Option<CancellationToken> {
+        self.retries.lock().get(name).cloned()
     }
 
     /// Publishes a will as soon as that is possible, unless its client is back by then. Returns whether it was published.
@@ -251,6 +259,19 @@ impl Wills {
         while let Some(published) = latest().filter(|it| !it.is_cancelled()) {
             published.cancelled().await;
         }
+    }
+}
+
+/// Cancels a session's `token`, and removes it unless a newer one has taken its place.
+fn signal_end(
+    tokens: &Mutex<HashMap<SessionName, CancellationToken>>,
+    name: &SessionName,
+    token: &CancellationToken,
+) {
+    let mut tokens = tokens.lock();
+    token.cancel();
+    if tokens.get(name).is_some_and(CancellationToken::is_cancelled) {
+        tokens.remove(name);
     }
 }
 
