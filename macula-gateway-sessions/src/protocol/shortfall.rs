@@ -31,6 +31,11 @@ impl Shortfall {
         self.unlisted
     }
 
+    /// Returns the part that can be reported repeatedly without being counted twice.
+    pub(crate) fn without_unlisted(self) -> Self {
+        Self { unlisted: 0, ..self }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.listed.is_empty() && self.runs.is_empty() && self.unlisted == 0
     }

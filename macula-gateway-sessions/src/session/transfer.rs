@@ -162,8 +162,16 @@ impl Sessions {
         }
         if !is_busy {
             let sessions = self.clone();
-            tokio::spawn(boxed(async move { sessions.run_transfer(&session, replica, true).await }));
+            tokio::spawn(boxed(async move { sessions.accept_offer(&session, replica).await }));
         }
+    }
+
+    /// Fetches the offered messages, and counts those that a former owner has dropped instead. Publishers have not stored
+    /// them for this gateway if only that owner had their subscription.
+    async fn accept_offer(&self, session: &Arc<Session>, holder: NodeId) -> Option<()> {
+        let dropped = self.run_transfer(session, holder, true).await.filter(|it| !it.is_empty())?;
+        session.inventoried().await?.count_shortfall(&dropped.without_unlisted());
+        Some(())
     }
 }
 
@@ -270,13 +278,13 @@ impl<'a> Transfer<'a> {
     async fn fetch(&mut self, part: Part) -> Option<Snapshot> {
         for _ in 0..ATTEMPTS_MAX {
             match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
-                Ok(Some(found)) if self.is_offer => {
-                    Self::complete_unsubscribed(&mut *self.state()?, &found.queue);
+                Ok(found) => {
+                    let mut found = found?;
+                    if self.is_offer {
+                        Self::complete_unsubscribed(&mut *self.state()?, &found.queue);
+                    }
+                    self.dropped.merge(std::mem::take(&mut found.dropped));
                     return Some(found);
-                }
-                Ok(mut found) => {
-                    self.dropped.merge(std::mem::take(&mut found.as_mut()?.dropped));
-                    return found;
                 }
                 Err(_) => sleep(RETRY_DELAY).await,
             }

@@ -45,6 +45,14 @@ fn a_restored_server_recovers_from_a_full_disk_and_from_a_slow_clock() {
 }
 
 #[test]
+fn a_former_owners_drops_are_counted_and_a_will_outlives_a_full_disk() {
+    for (seeds, fault) in [("--seeds=17117..17118", "`one-way`"), ("--seeds=17179..17180", "`full-disk`")] {
+        let run = torture(&["sessions", seeds, "--no-shrink"]);
+        assert!(run.status.success() && printed(&run).contains(fault), "{}", printed(&run));
+    }
+}
+
+#[test]
 fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
     // A panic in a gateway's task does not end the process.
