@@ -138,7 +138,12 @@ impl Checker<'_> {
             let resent =
                 self.facts.messages.get(id).filter(|it| self.limits.republication(client, it).is_some());
             let missing = resent.map_or(1, |it| it.gateways.len()) - usize::from(received.contains(id));
-            missing.min(evictions.clone().filter(|it| it.message == *id).count())
+            let drops = evictions.clone().filter(|it| it.message == *id);
+            // So does the duplicate that a crash has left in the queue.
+            let mut deliveries = subscription.deliveries.iter().filter(|it| it.message == *id && it.qos == 1);
+            let is_repeated = deliveries
+                .any(|it| drops.clone().any(|dropped| self.limits.has_crashed_after(it, dropped.at)));
+            (missing + usize::from(is_repeated)).min(drops.count())
         };
         let missing: usize = dropped.iter().map(missing_copies).sum();
         dropped.retain(|id| !received.contains(id));

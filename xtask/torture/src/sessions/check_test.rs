@@ -400,6 +400,20 @@ fn a_count_covers_only_the_messages_that_were_dropped() {
 }
 
 #[test]
+fn a_delivered_message_counts_as_dropped_only_after_a_crash_of_its_gateway() {
+    let after_crash_of = |gateway| {
+        let at = Duration::from_secs(25);
+        let eviction =
+            Eviction { at, gateway: 1, client: "sub".to_owned(), message: id(3), is_replica: false };
+        let history = persistent(&[deliver(&[1, 2]), deliver_at_qos_1(3), vec![("sub", Event::Counted(1))]]);
+        let history = History { has_quota: true, evictions: vec![eviction], ..history };
+        kinds(&with_outage(history, Cause::Down, gateway, 20..24))
+    };
+    assert!(after_crash_of(1).is_empty());
+    assert_eq!(after_crash_of(0), [Kind::Overcounted]);
+}
+
+#[test]
 fn a_lost_disk_excuses_only_a_will_that_no_other_gateway_had() {
     // The device is connected to gateway 2 from 15 s to 26 s.
     let lost = |gateway, isolated_secs, later, payload: &str| {

@@ -28,11 +28,6 @@ impl Limits<'_> {
         let is_qos_1 = again.qos == 1;
         let was_in_flight = connection.until <= again.at.min(previous.at + TRANSIT_TIME);
         let stored_at = previous.at + if is_qos_1 { COMMIT_TIME } else { TRANSIT_TIME };
-        let has_crashed = self.history.outages.iter().any(|it| {
-            it.stops(connection.gateway)
-                && !self.history.shutdowns.contains(&it.from)
-                && (previous.at..=stored_at.min(again.at)).contains(&it.from)
-        });
         let lag = if self.facts.gateways.len() > 1 + REPLICAS { RETIREMENT_TIME } else { TRANSIT_TIME };
         // Whether a gateway may have missed the delivery, if its copy of the session dates from `since`.
         let has_missed = |gateway, since| {
@@ -52,7 +47,7 @@ impl Limits<'_> {
         });
         if is_qos_1 && was_in_flight {
             Some(Excuse::Unacknowledged)
-        } else if is_qos_1 && has_crashed {
+        } else if is_qos_1 && self.has_crashed_after(previous, again.at) {
             Some(Excuse::Crash)
         } else if WORKERS.contains(&client)
             && WORKERS.iter().any(|it| self.was_unconfirmed(message, it, previous.at))
@@ -63,6 +58,16 @@ impl Limits<'_> {
         } else {
             is_outdated.then_some(Excuse::RepeatedAfterLoss)
         }
+    }
+
+    /// Returns whether a gateway has crashed `before` some time, too early to have stored that a delivery at QoS 1 was
+    /// complete.
+    pub(in crate::sessions) fn has_crashed_after(&self, delivery: &Delivery, before: Duration) -> bool {
+        self.history.outages.iter().any(|it| {
+            it.stops(self.facts.connection_of(delivery).gateway)
+                && !self.history.shutdowns.contains(&it.from)
+                && (delivery.at..=before.min(delivery.at + COMMIT_TIME)).contains(&it.from)
+        })
     }
 
     /// Returns the reason why each transmission of a message may have reached a `subscriber`.

@@ -93,7 +93,7 @@ impl Limits<'_> {
     }
 
     /// Returns whether a gateway that got the message lost its disk before all the others could store it.
-    fn was_on_lost_disk(&self, message: &Message) -> bool {
+    pub(super) fn was_on_lost_disk(&self, message: &Message) -> bool {
         let mut losses = self
             .history
             .outages

@@ -17,6 +17,7 @@ impl Limits<'_> {
     ) -> Option<Excuse> {
         self.overtaking(subscription, message, later, at)
             .or_else(|| self.lapse(subscription, message).map(|_| Excuse::Unowed))
+            .or_else(|| self.was_on_lost_disk(message).then_some(Excuse::Unowed))
     }
 
     /// Like [`reordering`](Self::reordering), for a message that must not be lost.
