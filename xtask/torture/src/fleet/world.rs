@@ -9,6 +9,7 @@ use std::time::Duration;
 use macula::mesh::{FleetTerms, Invite};
 use macula::testing::{MemoryUdp, Router};
 use macula_console::ApplyOptions;
+use macula_proto::spelling::canonical;
 use macula_simulated_os::Machine;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -34,11 +35,13 @@ const BOARD_ADDR: &str = "192.168.1.2:4000";
 const POLICY: &str = include_str!("../../../../macula-ctl/src/commands/fleet/policy.toml");
 
 /// The values that `fleet init` gives to the server.
-const SERVER_SETTINGS: [(&str, &str); 5] = [
+const SERVER_SETTINGS: [(&str, &str); 7] = [
     ("admin.remote", "change"),
     ("admin.site_metrics", "true"),
+    ("fleet.capture_reports", "false"),
     ("fleet.monitor", "true"),
     ("fleet.report", "true"),
+    ("fleet.wills", "true"),
     ("security.policy_from_mesh", "true"),
 ];
 
@@ -114,8 +117,8 @@ impl World {
             let operator = node.operator();
             operator.mesh().create("fleet", Vec::new()).await.expect("the mesh should be created");
             operator.deploy_policy(POLICY, false).await.expect("the policy should be deployed");
-            for (log, pattern) in [(HISTORY_LOG, "sites.#"), ("audit", "sites.*.$fleet.audit")] {
-                node.log(log)?.capture(pattern).await?;
+            for (log, pattern) in [(HISTORY_LOG, "sites/#"), ("audit", "sites/+/$fleet/audit")] {
+                node.log(log)?.capture(&*canonical(pattern)).await?;
             }
             operator
                 .mesh()
