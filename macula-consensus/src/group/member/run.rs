@@ -244,13 +244,28 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if targets.is_empty() {
             targets.extend(known.voters.iter().map(|voter| voter.node).filter(is_live));
         }
-        if targets.is_empty() {
+        if self.awaits_servers(&known) {
+            let mut servers = peers.others(&self.agent.realm);
+            servers.retain(|node| !peers.is_site(node));
+            targets.extend(self.agent.sample(&servers, DISCOVERY_FANOUT));
+        } else if targets.is_empty() {
             return None;
         }
         let mut state = self.agent.state.lock();
         targets.extend(state.prompted_by.take());
         targets.extend(state.rival_hint.take());
         Some(targets)
+    }
+
+    /// Returns whether this node is a site, and all voters are absent servers. It then leaves the other sites alone: without a
+    /// relay, each dial would end in a suspicion that the whole fleet hears of. A recovered group's leader prompts it.
+    fn awaits_servers(&self, known: &GroupInfo) -> bool {
+        let peers = &self.agent.env.peers;
+        let is_absent_server =
+            |node| !peers.is_site(node) && (peers.is_gone(node) || !peers.is_present(node));
+        peers.is_site(&self.agent.me())
+            && !known.voters.is_empty()
+            && known.voters.iter().all(|voter| is_absent_server(&voter.node))
     }
 }
 
@@ -432,7 +447,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if known.voters.contains(&self.agent.my_voter()) {
             return self.join(known).await;
         }
-        if !self.agent.config.eligible {
+        if !self.agent.config.eligible || self.awaits_servers(&known) {
             return Ok(None);
         }
         match self.offer().await {

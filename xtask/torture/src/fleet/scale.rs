@@ -68,6 +68,10 @@ async fn run_phases(world: &Rc<World>, sites: usize, subscribers: usize) {
         let board = world.new_board(site, START_PERIOD.mul_f64(site as f64 / sites as f64));
         board.heap.set((site == 0).then(HeapAccount::open));
         world.boards.borrow_mut().push(board);
+        if site == 0 {
+            // A server learns from its first site that it is public.
+            check::convergence(world).await;
+        }
     }
     spawn_local(print_progress(world.clone()));
     println!("{HEADING}");
@@ -97,6 +101,13 @@ async fn finish_phase(world: &World, subscribers: usize, phase: &str, before: &T
     let done_after = now() - before.at;
     sleep(SETTLING_TIME).await;
     print_row(world, phase, done_after, before);
+    let has_other_peer =
+        |board: &&Rc<Host>| board.node().is_some_and(|node| node.operator().peers().len() > 1);
+    let count = world.boards().iter().filter(has_other_peer).count();
+    if count > 0 {
+        // The later phases are still measured.
+        world.report.borrow_mut().problems.push(format!("{phase}: {count} sites are connected to others"));
+    }
 }
 
 fn print_row(world: &World, phase: &str, done_after: Duration, before: &Totals) {
