@@ -244,7 +244,7 @@ fn open(
         None => bind(&config, &start_options, identity, trust, &book, data.as_ref(), &feed)?.into(),
     };
     layers::check_id("transport", id, transport.local().id)?;
-    if !transport.is_in_process() {
+    if !transport.is_in_process() && !enrolment::is_deferred(&config, data.as_ref()) {
         enrolment::warn_if_open(&trust_store, transport.local_addr(), custom_layer.is_none());
     }
 
