@@ -23,6 +23,7 @@ const TRACKED_MAX: usize = 57_000;
 
 /// A link from a message to its predecessor in a *series*: the publisher's messages on one topic or pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// tidy: allow(exhaustive): it was released as `Series`
 pub struct SeriesLink {
     /// The [id](Self::id_of) of the topic or pattern.
     pub id: u32,
