@@ -50,6 +50,9 @@ fn for_word(command: &str, word: &str) -> Option<String> {
         ("publish" | "subscribe", "-t" | "-m" | "--topic" | "--message") => {
             "the topic and the message need no option, as in `macula_ctl publish home/light on`"
         }
+        ("log", "--since" | "--until" | "--csv") => {
+            "`macula_ctl log history LOG` prints a log's messages by time"
+        }
         _ if word.starts_with('-') => return None,
         ("", "devices" | "device") => {
             "`macula_ctl --site SITE clients` lists a site's devices, and `macula_ctl user add NAME` adds a login"
@@ -102,6 +105,7 @@ mod tests {
             ("sites rm van", "sites retire"),
             ("sites van", "status SITE"),
             ("-o json logs --follow van", "--site van logs"),
+            ("log readings --since 1h", "log history"),
             ("members list", "macula_ctl members`"),
             ("history van yesterday", "--since"),
             ("publish -t a -m b", "home/light on"),

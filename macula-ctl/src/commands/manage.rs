@@ -109,6 +109,7 @@ pub(crate) async fn log(client: &Client, level: Option<String>) -> Result<(), Cl
     })?;
     match client.send::<Value>(Method::PUT, "/v1/log", &SetValue { value: level.clone() }).await {
         Err(CliError::Node(mut info)) if is_log_name(&level) => {
+            info.message = format!("`{level}` is not a log level or a command of `log`");
             info.hint = Some(format!(
                 "`macula_ctl log history {level}` prints the messages in a log, and `macula_ctl --site {level} logs` \
                  a site's own log"

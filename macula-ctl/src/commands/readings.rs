@@ -26,6 +26,11 @@ pub(crate) async fn print(client: &Client, args: History) -> Result<(), CliError
             }
         }
     };
+    if !pattern.contains(['/', '.', '#', '*', '+']) {
+        output::say(&format!(
+            "warning: no site has the name `{pattern}`, so it is taken for a topic; --since selects a time"
+        ));
+    }
     output::say(&format!("messages on `{pattern}` in log {name}"));
     history::print(client, &LogHistory { named: Named { name, scope }, pattern, options }).await
 }
@@ -36,13 +41,18 @@ async fn site_pattern(client: &Client, name: &str) -> Result<Option<String>, Cli
         return Ok(None);
     }
     let sites: Vec<Site> = client.get("/v1/sites?cached=true").await?;
-    let by_scope = sites.iter().find(|site| site.scope.as_deref() == Some(name));
-    let Some(site) = by_scope.or_else(|| sites.iter().find(|site| site.name.as_deref() == Some(name))) else {
+    let find = |is_wanted: &dyn Fn(&str) -> bool| {
+        let by_scope = sites.iter().find(|site| site.scope.as_deref().is_some_and(is_wanted));
+        let site =
+            by_scope.or_else(|| sites.iter().find(|site| site.name.as_deref().is_some_and(is_wanted)))?;
+        site.scope.clone().or_else(|| site.name.clone())
+    };
+    let Some(scope) = find(&|it| it == name).or_else(|| find(&|it| it.eq_ignore_ascii_case(name))) else {
         return Ok(None);
     };
     let prefix: ConfigEntry = client.get("/v1/config/scope.prefix").await?;
     let prefix = prefix.value.as_str().unwrap_or_default();
-    Ok(Some(format!("{prefix}/{}/#", site.scope.as_deref().unwrap_or(name))))
+    Ok(Some(format!("{prefix}/{scope}/#")))
 }
 
 fn default_log(logs: &[Log]) -> Result<String, CliError> {

@@ -5,12 +5,12 @@ use crate::support::User;
 #[test]
 fn a_site_is_addressed_by_its_name() {
     let user = User::new();
-    let _server = user.start("node", &[]);
+    let server = user.start("node", &[]);
     user.json(&["mesh", "create", "field"]);
     let van = user.start("van", &["--join", user.ctl(&["invite"]).stdout().trim()]);
     user.wait_for(&["sites", "list", "--name", "van"], "the van", |sites| sites[0]["state"] == "alive");
     assert_eq!(user.json(&["status", "van"])["name"], "van");
-    assert_eq!(user.json(&["status", "node"])["name"], "node");
+    assert_eq!(user.json(&["status", &server.id()])["name"], "node");
     assert_eq!(user.ctl(&["--site", "node", "status", "van"]).code(), 2);
 
     user.script("ssh", "#!/bin/sh\nprintf '%s|' \"$@\"\nexit 42\n");
@@ -34,20 +34,22 @@ fn a_site_is_addressed_by_its_name() {
 #[test]
 fn history_finds_the_log_and_the_topics_of_a_site() {
     let user = User::new();
-    let _node = user.start("node", &[]);
+    let _node = user.start("depot", &[]);
+    user.json(&["context", "set", "depot"]);
     user.json(&["mesh", "create", "field"]);
     assert!(user.ctl(&["history"]).stderr().contains("log capture readings"));
     user.json(&["log", "capture", "readings", "sites/#"]);
     user.json(&["log", "append", "notes", "x"]);
-    for topic in ["sites/shop/meter", "sites/node/meter"] {
+    for topic in ["sites/shop/meter", "sites/depot/meter"] {
         user.json(&["publish", topic, "1", "--ack"]);
     }
     let all = user.wait_for(&["history"], "both readings", |rows| rows[1].is_object());
     assert_eq!(user.json(&["history", "readings"]), all);
-    assert_eq!(user.json(&["history", "node", "--since", "1h"])[0], all[1]);
+    assert_eq!(user.json(&["history", "Depot", "--since", "1h"])[0], all[1]);
     let csv = user.ctl(&["history", "sites/shop/+", "--csv", "--slashes"]).stdout();
-    assert!(csv.contains("sites/shop/meter") && !csv.contains("node"), "{csv}");
+    assert!(csv.contains("sites/shop/meter") && !csv.contains("depot"), "{csv}");
 
+    assert!(user.ctl(&["history", "yesterday"]).stderr().contains("no site has the name"));
     let guess = user.ctl(&["log", "readings"]);
     assert!(guess.code() == 2 && guess.stderr().contains("log history readings"), "{}", guess.stderr());
 }
