@@ -60,7 +60,7 @@ async function addUser(site, name, password) {
   const address = (/** @type {import('../types.d.ts').GatewayListener} */ { key, addr }) =>
     h('div', {}, addr.replace(/^(0\.0\.0\.0|\[::\]):/, 'The board’s address in the local network, port '), ' ', h('small', {}, key.replace('gateway.', '')));
   return [
-    finding({ tone: 'ok', text: `${siteName(site)} has the user ${name}.`, remedy: 'Enter these settings on the device. The password is shown only once' }),
+    finding({ tone: 'ok', text: `${siteName(site)} now has the user “${name}”.`, remedy: 'Enter these settings on the device. The password is shown only once' }),
     facts([['Broker', doors.length > 0 && doors.map(address)], ['User name', h('code', { class: 'wrap' }, name)], ['Password', [h('code', { class: 'wrap' }, password), copy(password, 'the password')]]]),
     trial && [h('p', {}, 'To try them, run this on the board:'), command(trial)],
     !doors.length && finding({ tone: 'warning', text: 'The site has no port for devices yet.', remedy: 'Set its `gateway.mqtt` to `0.0.0.0:1883`' }),

@@ -26,11 +26,11 @@ export async function prepareBoard(name) {
   const ticket = await post('/v1/mesh/tickets', { roles: [`scope.${name}`], expires_ms: TICKET_DAYS * 86_400_000 });
   const hasFleetFile = assigned.version > 0;
   /** @type {Record<string, string>} */
-  const settings = hasFleetFile ? { ...assigned.settings, 'admin.remote': '"change"' } : { ...STARTER_SETTINGS };
+  const settings = { ...(hasFleetFile ? assigned.settings : STARTER_SETTINGS), 'admin.remote': '"change"' };
   for (const { key, value, source } of config) {
     if (INHERITED_KEYS.includes(key) && source !== 'default') settings[key] ??= JSON.stringify(value);
   }
-  const fixed = { 'bootstrap.enrol_in_background': true, 'bootstrap.ticket': ticket.ticket, 'scope.enabled': true, 'scope.name': name };
+  const fixed = { 'bootstrap.enrol_in_background': true, 'bootstrap.ticket': ticket.ticket, 'node.name': name, 'scope.enabled': true, 'scope.name': name };
   for (const [key, value] of Object.entries(fixed)) settings[key] = JSON.stringify(value);
   return { name, settings, ticket, hasFleetFile };
 }
@@ -66,12 +66,12 @@ export function setupSteps(setup, signal, formerId) {
       : { tone: 'none', text: `Waiting for ${name} …`, remedy: 'You can close this dialog once you have copied the command' }));
   }, signal);
   return [
+    arrival,
     field('Installation on the board', kind),
     h('p', {}, `Run this on the board. Its ticket admits one board within ${TICKET_DAYS} days, and is shown only once. Treat it like a password.`),
     box,
     !hasFleetFile && h('p', { class: 'about' }, 'This server has no fleet file, so the site exports all its topics. Shorten ', h('code', {}, 'scope.export'), ' on a metered link.'),
     ticket.private && !ticket.hosts?.length && finding({ tone: 'warning', text: `The board must be able to reach ${ticket.addrs.join(' or ')}.`,
       remedy: 'For a board on another network, first run `macula_ctl fleet init --advertise HOST` at this server' }),
-    arrival,
   ];
 }

@@ -1,7 +1,7 @@
 // Dialogs that add a site, approve a waiting board and replace a board.
 
 import { missingKey } from './admission.js';
-import { get, put } from './api.js';
+import { del, get, put } from './api.js';
 import { prepareBoard, setupSteps } from './board-setup.js';
 import { command } from './commands.js';
 import { openDialog } from './dialog.js';
@@ -26,7 +26,7 @@ const PERIOD_MS = 3000;
 const LISTED_MAX = 5;
 
 /** Returns the route that marks a site's board for replacement. @param {string} scope */
-export const replacementRoute = (scope) => `/v1/fleet/replacements/${encodeURIComponent(scope)}`;
+const replacementRoute = (scope) => `/v1/fleet/replacements/${encodeURIComponent(scope)}`;
 
 /** @typedef {{signal: AbortSignal, show: (title: string, ...content: Child[]) => void, close: () => void}} Steps */
 
@@ -105,11 +105,23 @@ function confirmReplacement(site, steps, waiting) {
       steps.close();
       toast(`The new board of ${scope} asks again within two minutes`);
     } else {
-      const image = h('p', {}, `A board with the fleet’s image and the name ${scope} only needs to be switched on. Any other needs the command below.`);
-      steps.show(`Set up the new board of ${scope}`, image, setupSteps(await prepareBoard(scope), steps.signal, site.id));
+      const image = h('p', {}, `A board with the fleet’s image and the name ${scope} only needs to be switched on. Any other needs a command.`);
+      const title = `Set up the new board of ${scope}`;
+      steps.show(title, form('Create the command', image, async () => {
+        steps.show(title, setupSteps(await prepareBoard(scope), steps.signal, site.id));
+        return null;
+      }));
     }
     return null;
   }));
+}
+
+/** Cancels a replacement, and withdraws the tickets with which another board could still enter the scope. @param {string} scope */
+export async function keepBoard(scope) {
+  for (const { id, state, roles } of await get('/v1/mesh/tickets')) {
+    if (state === 'good' && roles.includes(`scope.${scope}`)) await del('/v1/mesh/tickets', {}, { ticket: id });
+  }
+  await del(replacementRoute(scope));
 }
 
 /** Ids of the boards that were approved here. They stay on the node's list until they ask again. */

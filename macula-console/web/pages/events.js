@@ -70,6 +70,12 @@ export default {
 /** @param {NodeEvent} event */
 const isTrouble = ({ level }) => level === 'warn' || level === 'error';
 
+/** Returns the last notable events, with only the latest of each repeated one. @param {NodeEvent[]} events @param {number} max */
+export function notable(events, max) {
+  const keyOf = (/** @type {NodeEvent} */ { event, fields }) => JSON.stringify([event, { ...fields, from: fields.from?.replace(/:\d+$/, ''), left_out: '' }]);
+  return [...new Map(events.filter(isNotable).map((event) => [keyOf(event), event])).values()].sort((a, b) => a.number - b.number).slice(-max);
+}
+
 /** Returns the text that the filter searches. @param {NodeEvent} event */
 const searched = (event) => [h('span', {}, eventSentence(event)).textContent, event.text, event.event, ...Object.values(event.fields)].join(' ');
 

@@ -10,7 +10,7 @@ import { sortable, sorted } from '../lib/order.js';
 import { checkProblem, finding, problemsOf } from '../lib/problems.js';
 import { to } from '../lib/route.js';
 import { badge, card } from '../lib/ui.js';
-import { isNotable, latest } from './events.js';
+import { latest, notable } from './events.js';
 import { CHARTS, charts } from './metrics.js';
 
 /** @typedef {import('../types.d.ts').FleetSite} Site */
@@ -82,7 +82,7 @@ export default {
         drawVerdict();
       }));
     }, signal);
-    rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard([...all.values()].filter(isNotable).slice(-EVENTS_MAX))), signal);
+    rows(`events ${EVENTS_READ}`, (all) => draw(events, eventsCard(notable([...all.values()], EVENTS_MAX))), signal);
   },
 };
 

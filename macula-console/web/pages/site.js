@@ -1,8 +1,8 @@
 // The page of one site: its problems first, then its devices and values, and its technical details last.
 
 import { mayAdmit, revokeButton } from '../lib/admission.js';
-import { del, get } from '../lib/api.js';
-import { replaceButton, replacementRoute } from '../lib/boards.js';
+import { get } from '../lib/api.js';
+import { keepBoard, replaceButton } from '../lib/boards.js';
 import { followMembers } from '../lib/details.js';
 import { draw, h } from '../lib/dom.js';
 import { isLocalOperator, isPresent, lastSeen, siteName } from '../lib/fleet.js';
@@ -132,14 +132,14 @@ function findingsOf(site, answers, handle) {
   const problems = problemsOf(site, checks, handle);
   const silence = !problems.length && silenceOf(site, answers);
   const isHealthKnown = !error && Boolean(checks ?? site.health);
-  const cancel = () => del(replacementRoute(site.scope ?? '')).then(() => toast('Replacement cancelled'), (refusal) => toast(refusal.message));
+  const cancel = () => keepBoard(site.scope ?? '').then(() => toast('Replacement cancelled'), (refusal) => toast(refusal.message));
   return [
     problems.map(finding),
     !problems.length && finding(isHealthKnown ? { tone: 'ok', text: 'Online and healthy.' } : { tone: 'none', text: 'Listed as online. Its current health is unknown.' }),
     silence && finding({ tone: 'none', ...silence }),
     Boolean(error) && failure(error),
     site.is_being_replaced && finding({ tone: 'none', text: ['This board is being replaced. ', session.isOperator && button('Keep this board', cancel, { class: 'compact' })],
-      remedy: 'It is retired once a new board with its name has taken over' }),
+      remedy: 'It is retired once a new board with its name has taken over. Keeping it also withdraws the unused tickets for this site' }),
   ];
 }
 

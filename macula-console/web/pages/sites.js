@@ -85,7 +85,7 @@ const COLUMNS = [
   { title: 'Health', width: '9.25rem', by: (site) => `${healthRank(site)} ${site.health ?? ''} ${site.failed_checks.join(' ')}`, show: shownHealth },
   { title: 'Backlog', kind: 'number', wide: 'wider', width: '8.5rem', by: ({ backlog, outbox }) => backlog.messages + (outbox?.messages ?? 0), show: backlogCell },
   { title: 'Devices', kind: 'number', wide: true, width: '5.5rem', by: (site) => clientsOf(site), show: (site) => clientsOf(site) || null },
-  { title: 'Settings', wide: 'wider', width: '7.75rem', by: ({ settings }) => settings?.replace('_', ' ') ?? '', show: settingsBadge },
+  { title: 'Settings', wide: 'wider', width: '8.5rem', by: ({ settings }) => settings?.replace('_', ' ') ?? '', show: settingsBadge },
   { title: 'Free disk', kind: 'number', wide: 'widest', width: '7.5rem', by: ({ disk_free_bytes }) => disk_free_bytes ?? -1, show: ({ disk_free_bytes }) => shownSize(disk_free_bytes) },
   { title: 'Version', wide: 'widest', width: '5.5rem', by: ({ version }) => version ?? '', show: ({ version }) => version },
   { title: 'Path', wide: 'wider', width: '6.5rem', by: (site) => pathOf(site) ?? '~', show: pathOf },

@@ -260,12 +260,15 @@ describe('a fleet of three sites', () => {
     await checkBothSizes(tab, 'fleet-replace');
     assert.ok(!(await rowOf(boards.van)).is_being_replaced);
     await buttonOf(dialog, 'Replace').click();
+    await buttonOf(dialog, 'Create the command').click();
     await dialog.getByText('Waiting for van').waitFor();
     await show(tab, `sites/${boards.van.id}`, 'This board is being replaced.');
     await buttonOf(tab, 'Keep this board').click();
     await tab.getByText('This board is being replaced.').waitFor({ state: 'detached' });
+    assert.equal((await server.get('/v1/mesh/tickets')).find((/** @type {any} */ { roles }) => roles.includes('scope.van')).state, 'withdrawn');
     await buttonOf(tab, 'Replace the board …').click();
     await buttonOf(dialog, 'Replace').click();
+    await buttonOf(dialog, 'Create the command').click();
     await untilCurrent(await followCommand(tab, 'spare'));
     await dialog.getByText('van is online.').waitFor();
     await until('the old board is retired', async () => !(await rowOf(boards.van)));
