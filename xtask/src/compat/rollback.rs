@@ -179,7 +179,14 @@ impl Deployment {
         self.wait_until_reachable()?;
         self.wait_for_traffic()?;
         self.flows().into_iter().try_for_each(Flow::check_retained)?;
-        self.flows().into_iter().map(Flow::check_session).sum()
+        let messages = self.flows().into_iter().map(Flow::check_session).sum::<Result<usize, _>>()?;
+        for node in [&self.server, &self.site] {
+            let losses = ctl(node, "durable losses")?;
+            if losses.trim() != "none" {
+                return Err(format!("{} reports losses:\n{losses}", node.name));
+            }
+        }
+        Ok(messages)
     }
 }
 
