@@ -73,7 +73,7 @@ impl Node {
             (true, Some(_)) => ("save", entries_of(&self.inner.ledger.load().next, keys)),
             (true, None) => ("unset", entries_of(&self.inner.ledger.load().next, keys)),
         };
-        let Some(peer) = edit.requester else { return self.report_local_edit(action, &entries) };
+        let Some(peer) = edit.requester else { return report_local_edit(self, action, &entries) };
         let name = self.operator().name_of(&peer).unwrap_or_default();
         for Entry { key, value, .. } in entries {
             report!(
@@ -86,24 +86,6 @@ impl Node {
                 value = redacted(&value.to_string()),
                 peer = peer,
                 name = name,
-            );
-        }
-    }
-
-    /// Reports a change that was made at this node, if it has an audit trail.
-    fn report_local_edit(&self, action: &str, entries: &[Entry]) {
-        if !self.operator().config().fleet.report {
-            return;
-        }
-        for Entry { key, value, .. } in entries {
-            report!(
-                self.inner.core.events,
-                Info,
-                "config_changed_locally",
-                "changed the configuration",
-                action = action,
-                key = key.name,
-                value = redacted(&value.to_string()),
             );
         }
     }
@@ -266,7 +248,7 @@ impl Operator<'_> {
         ledger.revert(&keys, &change.ledger);
         self.node.store_ledger(ledger);
         if !change.is_remote {
-            self.node.report_local_edit("revert", &change.previous);
+            report_local_edit(self.node, "revert", &change.previous);
         } else if !keys.is_empty() {
             let change = format!("a remote change of `{}` could not be applied", keys.join("`, `"));
             report!(
@@ -278,5 +260,23 @@ impl Operator<'_> {
             );
         }
         Ok(())
+    }
+}
+
+/// Reports a change that was made at this node, if it has an audit trail.
+fn report_local_edit(node: &Node, action: &str, entries: &[Entry]) {
+    if !node.operator().config().fleet.report {
+        return;
+    }
+    for Entry { key, value, .. } in entries {
+        report!(
+            node.inner.core.events,
+            Info,
+            "config_changed_locally",
+            "changed the configuration",
+            action = action,
+            key = key.name,
+            value = redacted(&value.to_string()),
+        );
     }
 }
