@@ -375,8 +375,8 @@ mod tests {
         let url = "url = \"http://127.0.0.1:1\"";
         for (text, expected) in [
             (
-                format!("[a]\n{url}\nsend = [\"home/+\"]"),
-                "links.toml:3: `send` is [\"home/+\"]: expected a list",
+                format!("[a]\n{url}\nsend = [\"home/*\"]"),
+                "links.toml:3: `send` is [\"home/*\"]: expected a list",
             ),
             (format!("[a]\n{url}\nsent = 1"), "links.toml:3: unknown key `sent`: a link may have url, user"),
             (
