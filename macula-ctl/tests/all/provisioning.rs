@@ -151,6 +151,11 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
     wait_for_entries(&user, "readings", "early-reading", 1);
     wait_for_entries(&user, "audit", "board_decided", 1);
     wait_for_entries(&user, "audit", "PUT /v1/assignment", 1);
+    user.json(&["--node", "van", "config", "set", "rpc.default_timeout", "7s"]);
+    wait_for_entries(&user, "audit", "rpc.default_timeout", 1);
+    sensor(&user, "van", "old").unwrap().retain("meter/a", "later-reading");
+    wait_for_entries(&user, "readings", "later-reading", 1);
+    wait_for_entries(&user, "readings", "fleet", 0);
 
     let status_becomes = |status: &str| {
         let (mut dashboard, _) = Device::connect(&mqtt(&user, "node"), "dashboard", None);

@@ -1,8 +1,10 @@
 //! The backlogs for a node that has lost its disk, and is rebuilt with the same or a new id.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::Realm;
+use macula_pubsub::{Scope, ScopeRules};
 use macula_stream::{DropReason, DurableError, GATEWAY_SUBSCRIPTION, Parked};
 use macula_testkit::wait_until;
 use tokio::time::sleep;
@@ -173,4 +175,43 @@ async fn a_running_gateway_keeps_its_backlog() {
     }
     let moved = new.take_over(&realm, id(OLD), &GATEWAY_SUBSCRIPTION.parse().unwrap()).await;
     assert_eq!(moved, Err(DurableError::NotMovable));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_board_collects_for_the_old_one_s_clients_until_the_expiry() {
+    const SERVER: u16 = 1;
+    let realm = Realm::default();
+    let van = |member| {
+        let mut rules = ScopeRules::default();
+        rules.import = vec!["lamp".parse().unwrap(), "valve".parse().unwrap()];
+        let scope = Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", rules).unwrap();
+        scope.meet(id(member));
+        Some(Arc::new(scope))
+    };
+    let patterns = ["sites.van.lamp", "sites.van.valve"].map(|it| it.parse().unwrap());
+    let mut mesh = Mesh::new(1);
+    mesh.limits.expiry = Duration::from_hours(25);
+    let server = mesh.start(SERVER);
+    mesh.scope = van(OLD);
+    rebuild(&mut mesh, OLD).await.set_proxy_patterns(&realm, &patterns).await.unwrap();
+    sleep(Duration::from_secs(5)).await;
+    mesh.cut_power(OLD).await;
+    mesh.scope = van(NEW);
+    let new = rebuild(&mut mesh, NEW).await;
+    new.set_proxy_patterns(&realm, &patterns[..1]).await.unwrap();
+    server.assign(&realm, id(OLD), &GATEWAY_SUBSCRIPTION.parse().unwrap(), id(NEW)).await.unwrap();
+    let mut sessions = new.attach_proxy(&realm).unwrap();
+    sleep(Duration::from_mins(61)).await;
+    new.claim_for_proxy(&realm, &patterns[..1], true);
+    for pattern in &patterns {
+        publish(&server, pattern.as_str(), pattern.as_str()).await.unwrap();
+        assert_eq!(next(&mut sessions).await, pattern.as_str());
+    }
+    mesh.cut_power(SERVER).await;
+
+    sleep(Duration::from_hours(23)).await;
+    new.claim_for_proxy(&realm, &patterns, true);
+    assert_eq!(next(&mut sessions).await, "sites.van.valve", "the lamp has had its commands");
+    sleep(Duration::from_hours(1)).await;
+    assert!(!new.is_replacement(&realm) && new.losses().is_empty());
 }

@@ -176,12 +176,15 @@ impl Keeper {
             true
         };
         let Some(will) = deposited.will.read() else { return lose(DropReason::Rejected, "it is malformed") };
-        let message = will.with_id(deposited.key.into()).message.starting_now().through_outbox();
+        let mut message = will.with_id(deposited.key.into()).message.starting_now().through_outbox();
         let topic = &message.topic;
         if !node.operator().allows(&Principal::Node(gateway), &node.realm(), Right::Publish, topic.as_str()) {
             return lose(DropReason::Forbidden, &format!("the site may not publish on `{topic}`"));
         }
         let ingress = Ingress::Mqtt(self.host.replication().publishing(topic));
+        // The server signs a retained will, so the site's share of the state does not limit it.
+        let reservation = self.host.reserve_retained(&format!("node:{gateway}").into(), &message);
+        message.retain &= reservation.is_ok();
         match publish_as(node, None, message, ingress).await {
             Ok(_) => true,
             Err(error) if error.is_temporary() || error.is_storage_failure() => {

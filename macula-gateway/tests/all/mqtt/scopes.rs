@@ -1,6 +1,8 @@
 //! Sites with scopes of their own, behind modelled routers.
 
+mod new_board;
 mod values;
+mod wills;
 
 use macula::diagnostics::Verdict;
 use macula::testing::{Injected, LineFaults, MemoryUdp, Router};

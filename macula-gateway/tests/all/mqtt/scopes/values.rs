@@ -5,7 +5,7 @@ use macula::mesh::Invite;
 use super::*;
 
 /// Closes the mesh if necessary, and returns a ticket for the scope `van`.
-async fn ticket(server: &TestGateway, lan: &MemoryUdp) -> String {
+pub(super) async fn ticket(server: &TestGateway, lan: &MemoryUdp) -> String {
     // An enrolment does not use the injected network.
     lan.set_as_default(&tokio::runtime::Handle::current());
     let mesh = server.node().operator().mesh();

@@ -1,0 +1,192 @@
+//! A server with `fleet.wills` publishes the wills of a missing site.
+
+use macula::authorization::Policy;
+
+use super::values::ticket;
+use super::*;
+
+const DEATH: &str = "fleet/NDEATH bye";
+const OFFLINE: &str = "sites/van/z/plug bye";
+const ONLINE: &str = "sites/van/z/plug online";
+
+fn world() -> World {
+    World { internet: MemoryUdp::default(), directory: tempfile::tempdir().unwrap() }
+}
+
+async fn keeper(world: &World) -> TestGateway {
+    start(world.builder(&world.internet, "server").listen(SERVER).set("fleet.wills", "true")).await
+}
+
+/// Connects a device with a retained status on an exported topic.
+async fn plug(gateway: &TestGateway) -> Probe {
+    let plug = Connect { will: Some("z/plug"), will_retain: true, ..clean("plug") }.to(gateway).await;
+    publish(gateway, RETAIN, &["z/plug online"]).await;
+    sleep(5 * SECOND).await;
+    plug
+}
+
+/// Connects a device whose will is not retained.
+async fn mortal(gateway: &TestGateway, topic: &str) -> Probe {
+    let device = Connect { will: Some(topic), ..clean(topic) }.to(gateway).await;
+    sleep(5 * SECOND).await;
+    device
+}
+
+async fn sorted(client: &mut Probe) -> Vec<String> {
+    let mut messages = received(client).await;
+    messages.sort();
+    messages
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_outage_publishes_the_wills_once_and_the_return_corrects_them() {
+    let world = world();
+    let server = keeper(&world).await;
+    let second = world.builder(&world.internet, "second").listen("203.0.113.2:4000").seed(SERVER);
+    let _second = start(second.set("fleet.wills", "true")).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    let mut host = subscriber(&server, persistent("host"), "#").await;
+    let mut plug = plug(&van).await;
+    let mut edge = mortal(&van, "fleet/NDEATH").await;
+    let _local = mortal(&van, "home/gone").await;
+    mortal(&van, "z/polite").await.send(0xE0, &[]).await;
+    assert_eq!(received(&mut host).await, [ONLINE]);
+    for _ in 0..2 {
+        set_uplink(&lan, false).await;
+        assert_eq!(sorted(&mut host).await, [DEATH, OFFLINE]);
+        assert_eq!(retained(&server, "#").await, [OFFLINE]);
+
+        lan.change_router(|router| router.blocks = |_| false);
+        assert_eq!(timeout(2 * MINUTE, edge.bytes()).await.unwrap().unwrap()[0], 0xE0);
+        sleep(10 * SECOND).await;
+        edge = mortal(&van, "fleet/NDEATH").await;
+        publish(&van, 0, &["fleet/NBIRTH 1"]).await;
+        let messages = received(&mut host).await;
+        assert!(messages.contains(&ONLINE.into()) && !messages.contains(&OFFLINE.into()), "{messages:?}");
+        assert_eq!(messages.last().unwrap(), "fleet/NBIRTH 1");
+        assert_eq!(retained(&server, "#").await, [ONLINE]);
+        assert_eq!(received(&mut plug).await, NOTHING, "it stays connected");
+    }
+    drop(edge);
+    assert_eq!(received(&mut host).await, [DEATH]);
+    stop(van, &lan).await;
+    sleep(MINUTE).await;
+    assert_eq!(received(&mut host).await, [OFFLINE], "a site that stops in order publishes its own wills");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_server_remembers_the_wills_and_that_it_has_published_them() {
+    let world = world();
+    let mut server = keeper(&world).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    let _plug = plug(&van).await;
+    for (is_up, loses_files) in [(false, false), (true, false), (false, false), (true, true)] {
+        stop(server, &world.internet).await;
+        if loses_files {
+            std::fs::remove_dir_all(world.directory.path().join("server/site-wills")).unwrap();
+        }
+        set_uplink(&lan, is_up).await;
+        server = keeper(&world).await;
+        sleep(2 * MINUTE).await;
+        assert_eq!(retained(&server, "#").await, [if is_up { ONLINE } else { OFFLINE }], "{loses_files}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_cut_off_reports_only_itself() {
+    let world = world();
+    let server = world.builder(&world.internet, "server").listen(SERVER);
+    let server = start(server.set("fleet.wills", "true").set("fleet.monitor", "true")).await;
+    let mut host = subscriber(&server, clean("host"), "#").await;
+    let mut sites = Vec::new();
+    for (number, name) in (1..).zip(["a", "b", "c"]) {
+        let lan = world.lan(number);
+        let site =
+            settled(world.scoped(&lan, name).set("node.metered", if number > 1 { "true" } else { "false" }))
+                .await;
+        sites.push((lan, mortal(&site, "z/gone").await, site));
+    }
+    let unreachable = || {
+        let mut statuses = server.node().operator().site_statuses();
+        assert_eq!(statuses.len(), 4, "{statuses:?}");
+        statuses.retain(|(_, status)| *status >= macula::sites::SiteStatus::Offline);
+        statuses.iter().map(|(name, status)| format!("{name} {}", status.as_str())).collect::<Vec<_>>()
+    };
+    sleep(MINUTE).await;
+    sites.iter().for_each(|(lan, ..)| lan.change_router(|router| router.blocks = |_| true));
+    sleep(5 * MINUTE).await;
+    assert_eq!(received(&mut host).await, NOTHING);
+    assert_eq!(unreachable(), ["server cut_off"]);
+    sites[..2].iter().for_each(|(lan, ..)| lan.change_router(|router| router.blocks = |_| false));
+    sleep(4 * MINUTE).await;
+    assert_eq!(received(&mut host).await, ["sites/c/z/gone bye"]);
+    assert_eq!(unreachable(), ["c offline"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_device_that_moves_to_the_other_gateway_during_an_outage_is_online_afterwards() {
+    let world = world();
+    let server = keeper(&world).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    let spare = settled(world.spare_of_van(&lan)).await;
+    let _plug = plug(&van).await;
+    lan.change_router(|router| router.blocks = |_| true);
+    stop(van, &lan).await;
+    let _plug = plug(&spare).await;
+    sleep(2 * MINUTE).await;
+    assert_eq!(retained(&server, "#").await, [OFFLINE]);
+    set_uplink(&lan, true).await;
+    assert_eq!(retained(&server, "#").await, [ONLINE]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_will_needs_the_rights_of_its_site_and_of_its_user() {
+    let policy = |rules: &str| {
+        let all = "[everybody]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n[role.authority]\nadmin = 'operator'\n";
+        Some(Policy::parse("test", &format!("{all}{rules}")).unwrap())
+    };
+    let world = world();
+    let server = keeper(&world).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    let mut host = subscriber(&server, clean("host"), "#").await;
+    let _devices =
+        [mortal(&van, "z/allowed").await, mortal(&van, "z/denied").await, mortal(&van, "fleet/reboot").await];
+    van.node().operator().set_policy(policy("[all_users]\ndeny_publish = ['z/denied']"));
+    // Only the server enforces this rule.
+    server.node().operator().set_policy(policy("[role.'scope.van']\ndeny_publish = ['fleet/#']"));
+    sleep(MINUTE).await;
+    set_uplink(&lan, false).await;
+    assert_eq!(received(&mut host).await, ["sites/van/z/allowed bye"]);
+    assert_eq!(server.node().operator().losses().iter().map(|loss| loss.messages).sum::<u64>(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_changed_will_uses_the_uplink_and_only_with_the_key() {
+    let mut costs = Vec::new();
+    for is_on in ["false", "true"] {
+        let world = world();
+        let _server =
+            start(world.builder(&world.internet, "server").listen(SERVER).set("fleet.wills", is_on)).await;
+        let lan = world.lan(1);
+        let van = settled(world.scoped(&lan, "van")).await;
+        sleep(2 * MINUTE).await;
+        let mut devices: Vec<Probe> = Vec::new();
+        for is_reconnecting in [false, true] {
+            let before = lan.uplink_bytes();
+            for number in 0..20 {
+                if is_reconnecting {
+                    devices[number].send(0xE0, &[]).await;
+                    sleep(SECOND / 10).await;
+                }
+                devices.push(mortal(&van, &format!("z/{number}")).await);
+            }
+            costs.push(lan.uplink_bytes() - before);
+        }
+    }
+    assert!((costs[0] + 20 * 100..costs[0] + 20 * 1_000).contains(&costs[2]), "{costs:?}");
+    assert!(costs[3] < costs[1] + 2_000, "{costs:?}");
+}
