@@ -182,7 +182,7 @@ impl Deployment {
         let messages = self.flows().into_iter().map(Flow::check_session).sum::<Result<usize, _>>()?;
         for node in [&self.server, &self.site] {
             let losses = ctl(node, "durable losses")?;
-            if losses.trim() != "none" {
+            if !losses.is_empty() {
                 return Err(format!("{} reports losses:\n{losses}", node.name));
             }
         }
