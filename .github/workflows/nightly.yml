@@ -29,6 +29,7 @@ jobs:
               cargo xtask torture deployment --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture sessions --seeds "${SEED}00..$((SEED + 1))00" --jobs 4 --faults restore,power-cut,partition,move
+              cargo xtask torture fleet --seeds "${SEED}00..$((SEED + 1))00" --jobs 4
               cargo xtask torture backlogs --seeds "${SEED}00..${SEED}24" --jobs 4
           - name: planted
             run: |

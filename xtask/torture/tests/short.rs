@@ -53,6 +53,28 @@ fn a_former_owners_drops_are_counted_and_a_will_outlives_a_full_disk() {
 }
 
 #[test]
+fn boards_enrol_and_get_their_settings_under_faults() {
+    let run = torture(&["fleet", "--seeds=1..3", "--seconds=40", "--jobs=2", "--no-shrink"]);
+    assert!(run.status.success(), "{}", printed(&run));
+}
+
+#[test]
+fn a_site_that_is_wrongly_reported_as_current_is_detected() {
+    let run = torture(&["fleet", "--seeds=1..2", "--seconds=20", "--plant=stale-settings"]);
+    assert!(
+        run.status.success() && printed(&run).contains("is current with scope.export"),
+        "{}",
+        printed(&run)
+    );
+}
+
+#[test]
+fn sites_talk_only_to_their_server_even_when_it_restarts() {
+    let run = torture(&["fleet", "--sites=4"]);
+    assert!(run.status.success() && !printed(&run).contains("panicked"), "{}", printed(&run));
+}
+
+#[test]
 fn mqtt_sessions_keep_their_guarantees_under_all_faults() {
     let run = torture(&["sessions", "--seeds", "1..3", "--seconds", "30", "--jobs", "2"]);
     // A panic in a gateway's task does not end the process.

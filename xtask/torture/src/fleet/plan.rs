@@ -10,6 +10,9 @@ use rand::{RngExt as _, SeedableRng as _};
 /// Average time between the beginnings of two faults.
 const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Time in which an undisturbed board enrols and becomes current.
+const SETUP_TIME: Duration = Duration::from_secs(15);
+
 /// Time within which a fault follows the event that it is meant to interrupt.
 const INTERRUPTION_WINDOW: Duration = Duration::from_secs(2);
 
@@ -79,6 +82,10 @@ impl Plan {
             let site = rng.random_range(0..first_starts.len());
             // Enrolments and changes are brief, so evenly spread faults would rarely hit one.
             let event = match (rng.random_range(0..4), faults.iter().rfind(|it| it.kind.is_change())) {
+                // Stages apply only to sites that have settings.
+                _ if kind == FleetFault::HarmfulChange => {
+                    SETUP_TIME + duration.mul_f64(rng.random_range(0.3..0.8))
+                }
                 (0, _) if !kind.is_change() => first_starts[site].saturating_sub(INTERRUPTION_WINDOW / 4),
                 (1 | 2, Some(change)) => change.start,
                 _ => duration.mul_f64(rng.random()),

@@ -17,11 +17,11 @@ use super::world::{World, WorldOptions};
 use crate::replay;
 use crate::sessions::history::now;
 
-/// Time within which all boards are switched on.
+/// Time within which the boards after the first are switched on.
 const START_PERIOD: Duration = Duration::from_secs(5);
 
 /// Time after each phase for the traffic that it has caused to end.
-const SETTLING_TIME: Duration = Duration::from_secs(20);
+const SETTLING_TIME: Duration = Duration::from_secs(10);
 
 const IDLE_PERIOD: Duration = Duration::from_secs(30);
 const SERVER_DOWNTIME: Duration = Duration::from_secs(5);
