@@ -95,7 +95,7 @@ fn read_name(files: &[&str], is_whole: bool) -> Result<String, String> {
                     Some(name) => return Ok(name),
                     None => {
                         cause =
-                            format!("{file} has {text:?}, which is not 1 to 32 letters, digits, `-` and `_`")
+                            format!("{file} has {text:?}, which is not 1 to 32 letters, digits, `-` and `_`");
                     }
                 }
             }

@@ -117,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn blocking_work_returns_its_output_or_its_panic() {
         assert_eq!(spawn_blocking(|| "done").await.unwrap(), "done");
         assert!(spawn_blocking::<()>(|| panic!("failed")).await.unwrap_err().is_panic());
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(tasks.join_all().await, [2, 3]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn dropping_a_set_aborts_its_tasks_unless_they_are_detached() {
         for is_detached in [false, true] {
             let (sender, receiver) = oneshot::channel();

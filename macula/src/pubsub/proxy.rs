@@ -10,14 +10,14 @@ use macula_membership::{Member, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Gate as _, Key, Name, NodeId};
 use macula_pubsub::{Group, MissHandler, Pattern, Scope, SendContext};
-use macula_rpc::{Handler, RegisterOptions, Registration};
+use macula_rpc::{Call, Handler, HandlerError, RegisterOptions, Registration, Reply};
 pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
 use crate::gateway::{SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::wiring::scope::ScopeTag;
 use crate::node::wiring::tags::{GATEWAY_TAG, WILLS_TAG, set_reserved};
-use crate::{Answer, BoxFuture, Call, Error, HandlerError, Node, Operator, Publish, Reply};
+use crate::{Answer, BoxFuture, Error, Node, Operator, Publish};
 
 /// Timeout for looking up a topic's subscribers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);

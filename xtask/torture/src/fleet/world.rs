@@ -118,7 +118,7 @@ impl World {
             operator.mesh().create("fleet", Vec::new()).await.expect("the mesh should be created");
             operator.deploy_policy(POLICY, false).await.expect("the policy should be deployed");
             for (log, pattern) in [(HISTORY_LOG, "sites/#"), ("audit", "sites/+/$fleet/audit")] {
-                node.log(log)?.capture(&*canonical(pattern)).await?;
+                node.log(log)?.capture(&canonical(pattern)).await?;
             }
             operator
                 .mesh()

@@ -71,7 +71,7 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     match (time.is_uncertain, is_right) {
         (false, true) => {}
         (true, _) if may_be_uncertain => {
-            findings.excuse("an uncertain time (docs/reference/history.md#wrong-clocks)")
+            findings.excuse("an uncertain time (docs/reference/history.md#wrong-clocks)");
         }
         (false, false) if was_server_wrong => {
             findings.excuse("a server's wrong clock (docs/reference/history.md#wrong-clocks)");
