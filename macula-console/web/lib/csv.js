@@ -24,6 +24,18 @@ export function csvCell(text) {
 }
 
 /**
+ * Returns the cells of a payload and of its encoding. Text with control characters becomes base64.
+ * @param {string} payload
+ * @param {boolean} isBase64
+ */
+export function payloadCells(payload, isBase64) {
+  if (isBase64) return [csvCell(payload), 'base64'];
+  if (!/(?![\t\n\f\r])\p{Cc}/u.test(payload)) return [csvCell(payload), 'text'];
+  const bytes = Array.from(new TextEncoder().encode(payload), (byte) => String.fromCharCode(byte));
+  return [csvCell(btoa(bytes.join(''))), 'base64'];
+}
+
+/**
  * Lets the browser save a file.
  * @param {string} name
  * @param {BlobPart[]} parts

@@ -2,7 +2,7 @@
 
 import { command, shell } from '../lib/commands.js';
 import { content, line } from '../lib/contents.js';
-import { csvCell, saveCsv } from '../lib/csv.js';
+import { csvCell, payloadCells, saveCsv } from '../lib/csv.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
 import { knownSites, scopePrefix } from '../lib/fleet.js';
@@ -190,7 +190,7 @@ async function exportRows(queries, locate, field, onProgress, signal) {
   const row = (/** @type {SiteReading} */ reading) => {
     const { at_ms, series, name, encoding, payload, text, isUncertain } = reading;
     const written = encoding === 'json' ? text ?? JSON.stringify(payload) : payload;
-    return `${[queryTime(at_ms), csvCell(series), csvCell(name), numbersOf(reading).get(field), csvCell(written), encoding === 'base64' ? encoding : 'text', isUncertain].join()}\r\n`;
+    return `${[queryTime(at_ms), csvCell(series), csvCell(name), numbersOf(reading).get(field), ...payloadCells(written, encoding === 'base64'), isUncertain].join()}\r\n`;
   };
   let rows = 0;
   for (const query of queries) {

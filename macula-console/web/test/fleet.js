@@ -28,6 +28,9 @@ users.sensor = "${PASSWORD}"
 
 const CLICKS_MAX = 3;
 
+/** Maximum time for a step that reads more than fifty pages of history. */
+const BULK_TIMEOUT_MS = 90_000;
+
 /** A time zone in which it is about noon, so that no test runs across midnight. */
 const hoursWest = new Date().getUTCHours() - 12;
 const timezoneId = `Etc/GMT${hoursWest < 0 ? '' : '+'}${hoursWest}`;
@@ -307,6 +310,7 @@ test('the pages of a generated fleet of 200 sites lead to its problems', async (
   await tab.getByText('864 readings').waitFor();
   await checkBothSizes(tab, '200-history');
 
+  tab.setDefaultTimeout(BULK_TIMEOUT_MS);
   await tab.getByLabel('Choose a site').selectOption('All sites');
   await tab.getByText('Later readings of this period are not shown.').waitFor();
   await tab.getByText('the first 6 of 199 sites').waitFor();
