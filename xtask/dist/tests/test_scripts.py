@@ -14,22 +14,24 @@ COMMANDS = {
     "groupadd": "test ! -e group && : >group",
     "useradd": 'case "$*" in *--user-group*) groupadd ;; *) test -e group ;; esac && : >passwd',
     "install": "test -e passwd && mkdir data",
+    "chgrp": "test -e group",
     "mountpoint": "test -e mounted",
     "deb-systemd-helper": "",
 }
 
 
-def run(system: Path, script: str, action: str) -> None:
+def run(system: Path, script: str, *arguments: str) -> None:
     """Runs a script in the directory `system`, which has no systemd and stores its data in `data`."""
     commands = system / "bin"
     commands.mkdir(exist_ok=True)
     for name, body in COMMANDS.items():
         (commands / name).write_text(f"#!/bin/sh\n{body}\n")
         (commands / name).chmod(0o755)
-    for name in ["find", "mkdir", "rm"]:
+    for name in ["chmod", "find", "mkdir", "rm"]:
         (commands / name).symlink_to(str(shutil.which(name)))
     text = (DEBIAN / script).read_text().replace("/var/lib/macula", "data").replace("/run/systemd", "systemd")
-    subprocess.run(["/bin/sh", "-c", text, script, action], cwd=system, env={"PATH": str(commands)}, check=True)
+    text = text.replace("/etc/macula", "etc")
+    subprocess.run(["/bin/sh", "-c", text, script, *arguments], cwd=system, env={"PATH": str(commands)}, check=True)
 
 
 @pytest.mark.parametrize("present", [[], ["group"], ["group", "passwd"]])
@@ -38,6 +40,16 @@ def test_postinst_creates_missing_user_and_directory(present: list[str], tmp_pat
         (tmp_path / name).touch()
     run(tmp_path, "postinst", "configure")
     assert (tmp_path / "passwd").exists() and (tmp_path / "data").is_dir()
+
+
+@pytest.mark.parametrize(("previous_version", "mode"), [("", 0o640), ("0.3.0", 0o644)])
+def test_postinst_restricts_only_a_new_configuration(previous_version: str, mode: int, tmp_path: Path) -> None:
+    file = tmp_path / "etc/macula.toml"
+    file.parent.mkdir()
+    file.touch()
+    file.chmod(0o644)
+    run(tmp_path, "postinst", "configure", previous_version)
+    assert file.stat().st_mode & 0o777 == mode
 
 
 @pytest.mark.parametrize("is_mounted", [False, True])
