@@ -357,7 +357,7 @@ async fn invalid_input_is_refused_before_the_policy_is_consulted() {
         .set_policy(Some(Policy::parse("test", "[all_users]\ncall = [\"z\"]\n").unwrap()));
     let (mut socket, _) = gateway.socket().await;
     let mut requests = vec![
-        ("call_stream", json!({ "procedure": "a/b" })),
+        ("call_stream", json!({ "procedure": "a..b" })),
         ("subscribe", json!({ "pattern": "a", "group": "a".repeat(2_000) })),
         ("call", json!({ "procedure": "a", "node": "a".repeat(200_000) })),
         ("ping", (0..1_000).map(|number| (number.to_string(), 0)).collect()),
