@@ -38,9 +38,9 @@ const SETTINGS: [(&str, &str); 7] = [
 const ASSUMED_FREE_BYTES: u64 = 1 << 30;
 
 const NEXT_STEPS: &str = "this node is the server of a fleet
-  1. Put your topics and MQTT users into fleet.toml, and run `macula_ctl fleet apply`.
+  1. Keep your topics and MQTT users in fleet.toml, and run `macula_ctl fleet apply` after each change.
   2. Give each board site.toml as its /etc/macula/macula.toml, and restart its service.
-  3. Watch the boards arrive with `macula_ctl sites`, and their readings with `macula_ctl log history readings`.";
+  3. Watch the boards arrive with `macula_ctl sites`, and their readings with `macula_ctl history`.";
 
 pub(super) async fn init(client: &Client, args: &FleetInit) -> Result<(), CliError> {
     let mesh = close_mesh(client, &args.mesh).await?;
@@ -69,6 +69,7 @@ pub(super) async fn init(client: &Client, args: &FleetInit) -> Result<(), CliErr
     // Existing sites get no settings that the operator has not seen.
     if fleet.version == 0 && sites.iter().all(|site| site.scope.is_none()) {
         Update::read(client, Path::new(FLEET_FILE)).await?.send(client).await?;
+        note("applied fleet.toml");
     }
     if !Path::new(SITE_FILE).exists() {
         write_new(SITE_FILE, &image::configuration(client, &args.image).await?)?;
