@@ -55,7 +55,8 @@ fn for_word(command: &str, word: &str) -> Option<String> {
         }
         _ if word.starts_with('-') => return None,
         ("", "devices" | "device") => {
-            "`macula_ctl --site SITE clients` lists a site's devices, and `--site SITE user add NAME` adds a login"
+            "`macula_ctl --site SITE clients` lists a site's devices, and \
+             `macula_ctl --site SITE user add NAME` adds a login"
         }
         ("", "topics" | "values" | "get") => "`macula_ctl retained '#'` shows the latest values",
         ("", "readings") => "`macula_ctl history` prints the recorded readings",
