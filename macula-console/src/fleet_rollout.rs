@@ -18,7 +18,8 @@ const FILE_NAME: &str = "fleet file";
 /// The user that the audit trail names.
 const USER: &str = "program";
 
-/// A server's fleet file, and its state at each site. Returned by [`Admin::rollout`](crate::Admin::rollout).
+/// A server's fleet file, and its state at each site. Returned by [`Admin::rollout`](crate::Admin::rollout) and
+/// [`FleetRollout::of`].
 ///
 /// The sites get the file while [`Admin::serve`](crate::Admin::serve) runs. Cheap to clone, and does not keep the node running.
 ///

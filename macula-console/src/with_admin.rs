@@ -1,15 +1,19 @@
 //! Adds the admin socket to a node that is embedded in an application.
 
 use std::error::Error;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 
 use macula::{Node, NodeBuilder};
 use macula_proto::erase::boxed;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::socket_links::numbered_paths;
-use crate::{Admin, AdminError, Control};
+use crate::{Admin, AdminError, Control, FleetRollout};
+
+/// The rollouts of the sockets that are being served. A builder returns only its node, which cannot hold this crate's types.
+static ROLLOUTS: Mutex<Vec<FleetRollout>> = Mutex::new(Vec::new());
 
 /// Adds the admin socket to an embedded node, so that `macula_ctl` can manage it like one started with
 /// `macula_ctl start`.
@@ -62,6 +66,15 @@ impl WithAdmin for NodeBuilder {
     }
 }
 
+impl FleetRollout {
+    /// Returns the rollout of a running node that was built [with the admin socket](WithAdmin), and `None` for any other.
+    pub fn of(node: &Node) -> Option<Self> {
+        let is_same = |other: Node| other.node_id() == node.node_id() && !other.closed().is_cancelled();
+        let rollouts = ROLLOUTS.lock().clone();
+        rollouts.into_iter().find(|it| it.node.upgrade().is_some_and(is_same))
+    }
+}
+
 /// Converts the error into a startup error with advice.
 fn explained(error: AdminError) -> Box<dyn Error + Send + Sync> {
     match error {
@@ -88,9 +101,12 @@ fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
             drop(node);
             match admin {
                 Ok(admin) => {
+                    let handle = admin.rollout();
+                    ROLLOUTS.lock().push(handle.clone());
                     // The thread that started the node is blocked on this.
                     let _ = opened.send(Ok(()));
                     admin.serve().await;
+                    ROLLOUTS.lock().retain(|it| !Arc::ptr_eq(&it.rollout, &handle.rollout));
                 }
                 Err(error) => _ = opened.send(Err(error)),
             }
@@ -134,4 +150,25 @@ fn open(node: &Node, control: &Control) -> Result<Admin, AdminError> {
         tracing::warn!(node = %node.name(), %reached_by, "another process has a node with this name; pass the value of `reached_by` to `--node`");
     }
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ApplyOptions;
+
+    #[tokio::test]
+    async fn an_embedded_server_has_a_rollout_until_it_stops() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("s").display().to_string();
+        let builder = Node::builder().listen("127.0.0.1:0").data_dir(directory.path().join("data"));
+        let node = builder.set("admin.socket", socket).admin().start().await.unwrap();
+        node.operator().mesh().create("fleet", Vec::new()).await.unwrap();
+        let rollout = FleetRollout::of(&node).unwrap();
+        let version =
+            rollout.apply("[all]\nscope.export = ['meter/#']", ApplyOptions::default()).await.unwrap();
+        assert_eq!(FleetRollout::of(&node).unwrap().file().unwrap().version, version);
+        node.shutdown().await;
+        assert!(FleetRollout::of(&node).is_none());
+    }
 }

@@ -21,6 +21,11 @@ pub trait ScopeBoundary: Send + Sync + 'static {
     /// Returns whether the scope accepts the mesh's value or tombstone.
     fn may_enter(&self, name: &Name, value: &Bytes, is_tombstone: bool) -> bool;
 
+    /// Returns whether the scope accepts a value that [may not enter](Self::may_enter) otherwise, if it has none of its own.
+    fn may_fill(&self, _name: &Name, _value: &Bytes) -> bool {
+        false
+    }
+
     /// Returns whether a value was written by a node of the scope that has since been retired.
     fn is_orphan(&self, name: &Name, value: &Bytes) -> bool;
 

@@ -185,7 +185,10 @@ impl<T: Transport> SharedState<T> {
             sides.mesh.replica.lock().export(self.inner.now(), id, inside);
         } else if outside.stamp() > inside.stamp()
             && !own_writes.is_blind(id)
-            && outside.raw().is_some_and(|value| boundary.may_enter(&id.name, value, outside.is_tombstone()))
+            && outside.raw().is_some_and(|value| {
+                boundary.may_enter(&id.name, value, outside.is_tombstone())
+                    || inside.raw().is_none() && boundary.may_fill(&id.name, value)
+            })
         {
             let change = Delta::of_register(outside);
             sides.scope.replica.lock().apply_remote(self.inner.now(), self.inner.me, id, &change, false);

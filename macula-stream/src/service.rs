@@ -102,6 +102,8 @@ pub(crate) struct Shared {
     pub(crate) collection_secs: AtomicU64,
     /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
     pub(crate) assignment_awaited_since: OnceLock<Instant>,
+    /// The patterns of the proxy's own clients, if the node has a scope.
+    pub(crate) client_patterns: Mutex<Vec<Pattern>>,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
     pub(crate) peer_connected: Notify,
     pub(crate) metrics: DurableMetrics,
@@ -160,6 +162,7 @@ impl<T: Transport> Durable<T> {
             has_claims: Notify::new(),
             collection_secs: AtomicU64::new(0),
             assignment_awaited_since: OnceLock::new(),
+            client_patterns: Mutex::default(),
             peer_connected: Notify::new(),
             metrics,
             events: Events::default(),
@@ -304,6 +307,9 @@ impl<T: Transport> Durable<T> {
     /// # Errors
     /// As for [`subscribe`](Self::subscribe).
     pub async fn set_proxy_patterns(&self, realm: &Realm, patterns: &[Pattern]) -> Result<(), DurableError> {
+        if self.shared.matcher.boundary.0.is_some() {
+            *self.shared.client_patterns.lock() = patterns.to_vec();
+        }
         let patterns = self.shared.proxy_patterns(realm, patterns);
         self.define_proxy(realm, wire::DurableDefinition { patterns, ..self.shared.proxy_definition(realm) })
             .await

@@ -102,6 +102,20 @@ pub(crate) fn has_spare_room(ledger: &Ledger, queue: ReaderId) -> bool {
     })
 }
 
+/// Counts the messages on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.
+pub(crate) fn count_uncollected(shared: &Shared, ledger: &mut Ledger, queue: ReaderId, topics: &[Name]) {
+    let Some(claims) = ledger.reader(queue).and_then(Reader::collection).filter(|_| !topics.is_empty())
+    else {
+        return;
+    };
+    let mut patterns = [claims.granted.as_slice(), &claims.requested].concat();
+    // A client that has subscribed before the collection began has made no claim.
+    patterns.extend(shared.client_patterns.lock().iter().map(Pattern::to_string));
+    let is_claimed = matcher(&patterns);
+    let lost = topics.iter().filter(|topic| !is_claimed(topic)).count();
+    ledger.count_dropped(queue, lost as u64, DropReason::Full);
+}
+
 impl Reader {
     /// Returns the claims of a queue that [collects](collect).
     fn collection(&self) -> Option<&Claims> {

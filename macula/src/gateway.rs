@@ -23,13 +23,19 @@ use crate::BoxFuture;
 /// request itself. Clients may not.
 pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 
-/// The procedure through which the gateways of a scope deposit wills at a server with `fleet.wills`. Like
+/// The procedure through which the gateways of a scope upload wills to a server with `fleet.wills`. Like
 /// [`SESSIONS_PROCEDURE`], it needs no right in the policy.
 pub const WILLS_PROCEDURE: &str = "-_24gateway.wills";
 
 /// The prefix of all procedures that gateways and plugin hosts use among themselves.
 /// Clients, links and plugins cannot call or serve them.
 pub const INTERNAL_PROCEDURE_PREFIX: &str = "-_24gateway.";
+
+/// Returns whether a message id is that of a will which a server has published for a site. It has 64 bits in hexadecimal,
+/// whereas the will of a gateway's own client has 128.
+pub(crate) fn is_site_will_id(id: &[u8]) -> bool {
+    id.strip_prefix(b"will-").is_some_and(|digits| digits.len() <= 16)
+}
 
 /// The interface of a gateway that serves external clients next to a [`Node`](crate::Node).
 pub trait GatewayHooks: Send + Sync + 'static {

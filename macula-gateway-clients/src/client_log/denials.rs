@@ -14,6 +14,9 @@ const WARNING_LIFETIME: Duration = Duration::from_mins(20);
 /// Number of refusals in a row at which a client is locked out, and has not just mistyped its password.
 const REFUSALS_MIN: u32 = 3;
 
+/// Time after which fewer refusals count too, unless the client has signed in since. Some devices never try again.
+const CORRECTION_TIME: Duration = Duration::from_mins(1);
+
 /// Maximum number of clients that are remembered. The least recent one makes room.
 const CLIENTS_MAX: usize = 64;
 
@@ -27,7 +30,15 @@ struct RefusedClient {
     from: IpAddr,
     user: String,
     refusals: u32,
+    first_at: Instant,
     at: Instant,
+}
+
+impl RefusedClient {
+    fn is_locked_out(&self) -> bool {
+        (self.refusals >= REFUSALS_MIN || self.first_at.elapsed() >= CORRECTION_TIME)
+            && self.at.elapsed() < WARNING_LIFETIME
+    }
 }
 
 struct DeniedMessage {
@@ -46,10 +57,11 @@ impl Denials {
         let user = Quoted(user).to_string();
         refused.retain(|client| client.at.elapsed() < WARNING_LIFETIME);
         let known = refused.iter().position(|client| client.from == from && client.user == user);
+        let first_at = known.map_or_else(Instant::now, |at| refused[at].first_at);
         let refusals = known.map_or(1, |at| refused.remove(at).refusals.saturating_add(1));
         if !is_accepted {
             refused.truncate(CLIENTS_MAX - 1);
-            refused.insert(0, RefusedClient { from, user, refusals, at: Instant::now() });
+            refused.insert(0, RefusedClient { from, user, refusals, first_at, at: Instant::now() });
         }
     }
 
@@ -62,8 +74,7 @@ impl Denials {
     pub fn warnings(&self, policy_generation: u64) -> Vec<(String, String)> {
         let mut warnings = Vec::new();
         let refused = self.refused.lock();
-        let mut locked_out =
-            refused.iter().filter(|it| it.refusals >= REFUSALS_MIN && it.at.elapsed() < WARNING_LIFETIME);
+        let mut locked_out = refused.iter().filter(|it| it.is_locked_out());
         if let Some(RefusedClient { from, user, .. }) = locked_out.next() {
             let others = Some(locked_out.count()).filter(|count| *count > 0);
             let others = others.map(|count| format!(", and so are {count} more")).unwrap_or_default();
@@ -91,6 +102,18 @@ impl Denials {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_single_refusal_warns_unless_it_is_corrected() {
+        let denials = Denials::default();
+        for (host, is_accepted) in [(1, false), (2, false), (2, true)] {
+            denials.note_sign_in([10, 0, 0, host].into(), "plug", is_accepted);
+        }
+        assert!(denials.warnings(0).is_empty());
+        tokio::time::sleep(CORRECTION_TIME).await;
+        let (message, _) = denials.warnings(0).remove(0);
+        assert!(message.contains("10.0.0.1") && !message.contains("more"), "{message}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_warning_ends_with_its_cause_or_after_a_while() {

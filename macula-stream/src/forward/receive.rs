@@ -324,6 +324,7 @@ impl<'a> Receiver<'a> {
             is_for_lost_proxy || (self.is_proxy && self.shared.is_collecting(&ledger, &self.realm));
         let mut unclaimed_queue = None;
         let mut claimed = 0;
+        let mut uncollected = Vec::new();
         for (checked, entry) in checked {
             let wire::DurableEntry {
                 run,
@@ -379,6 +380,8 @@ impl<'a> Receiver<'a> {
                     let origin = Origin { is_shared: is_stored, ..origin.clone() };
                     ledger.receive(queue, origin, 0, message.clone(), None, now);
                     claimed += u64::from(is_stored);
+                } else if let Checked::Accepted(content) = &checked {
+                    uncollected.push(content.topic.clone());
                 }
             }
             let message = if is_stored { message } else { Bytes::new() };
@@ -386,6 +389,7 @@ impl<'a> Receiver<'a> {
         }
         if let Some(queue) = unclaimed_queue {
             unclaimed::record_claim(&mut ledger, queue, &[], claimed);
+            unclaimed::count_uncollected(self.shared, &mut ledger, queue, &uncollected);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);

@@ -15,8 +15,9 @@ use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
 /// The events that make up the audit trail.
-const AUDITED: [&str; 17] = [
+const AUDITED: [&str; 18] = [
     "board_decided",
+    "board_outbox_lost",
     "config_changed",
     "config_changed_locally",
     "config_rolled_back",

@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula_membership::{EventError, Membership as _};
+use macula_proto::erase::boxed;
+use macula_proto::spelling::canonical;
 use macula_proto::{Name, NodeId, report};
+use macula_pubsub::RetainedEntry;
 use macula_stream::{Backlog, DurableError};
 use macula_trust::MeshError;
 use tokio::time::timeout;
 
+use super::undelivered;
+use crate::gateway::is_site_will_id;
 use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time for the membership to expel a revoked node.
@@ -53,6 +58,7 @@ impl Operator<'_> {
                 check_retirable(&node, site, forced)?;
             }
             let (sessions, session_messages) = operator.gateway().map_or((0, 0), |it| it.sessions_of(site));
+            let scope = operator.mesh().scope_of(&site);
             let holds_key = manager.retire_node(site)?;
             // An order to discard is void while its subject is a member.
             let _ = timeout(EXPULSION_TIMEOUT, until_expelled(&node, site)).await;
@@ -60,6 +66,11 @@ impl Operator<'_> {
             let messages: u64 = backlogs.iter().map(|backlog| backlog.messages).sum();
             delete_subscriptions(&node, site).await?;
             operator.gateway().iter().for_each(|gateway| gateway.end_retired_sessions());
+            if let Some(scope) = scope.filter(|_| operator.config().fleet.wills)
+                && let Err(error) = boxed(clear_wills(&node, site, &scope)).await
+            {
+                tracing::warn!(%scope, %error, "could not clear the retained wills of a retired site");
+            }
             let events = &node.inner.core.events;
             report!(
                 events,
@@ -77,7 +88,8 @@ impl Operator<'_> {
 
     /// Retires a board, and passes its backlogs to the `successor` in its scope instead of deleting them.
     ///
-    /// The successor must have received the scope's retained values, which are otherwise lost.
+    /// The successor must have received the scope's retained values, which are otherwise lost. A board that is still
+    /// running first gets time to deliver its outbox. This node's health reports the messages that may remain on it.
     ///
     /// # Errors
     /// As for [`retire_site`](Self::retire_site) and [`assign_durable`](Self::assign_durable).
@@ -91,7 +103,11 @@ impl Operator<'_> {
             for backlog in backlogs_for(&node, site) {
                 node.operator().assign_durable(backlog.realm, site, &backlog.name, successor).await?;
             }
+            let undelivered = boxed(undelivered::drain(&node, site)).await;
             manager.retire_node(site)?;
+            if let Some(undelivered) = undelivered {
+                undelivered.record(&node);
+            }
             report!(
                 node.inner.core.events,
                 Info,
@@ -112,6 +128,22 @@ fn check_retirable(node: &Node, site: NodeId, forced: bool) -> Result<(), MeshEr
         None if backlogs_for(node, site).is_empty() => Err(MeshError::NoSite(site)),
         _ => Ok(()),
     }
+}
+
+/// Clears the wills that servers have retained for a scope, if `site` was its last node. The site's own values end with its
+/// certificate, but these have a server's signature.
+async fn clear_wills(node: &Node, site: NodeId, scope: &str) -> Result<(), Error> {
+    let operator = node.operator();
+    if operator.mesh().boards_named(scope).iter().any(|id| *id != site && !operator.mesh().is_revoked(id)) {
+        return Ok(());
+    }
+    let pattern = format!("{}.{}.#", canonical(&operator.config().scope.prefix), canonical(scope));
+    for (topic, entry) in operator.retained_entries(node.realm(), &pattern).await?.by_topic {
+        if matches!(entry, RetainedEntry::Value(value) if value.id().is_some_and(|id| is_site_will_id(id))) {
+            node.clear_retained(node.realm(), topic.as_str()).await?;
+        }
+    }
+    Ok(())
 }
 
 fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {

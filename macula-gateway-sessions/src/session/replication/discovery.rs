@@ -28,7 +28,7 @@ use super::{find, peer};
 use crate::delivery::SessionName;
 use crate::protocol::Duty;
 use crate::session::Sessions;
-use crate::session::site_wills::{deposit_wills, keep_wills};
+use crate::session::site_wills::{serve_wills, upload_wills};
 
 /// Interval between reviews of the other gateways. Most of them need no [lookup](Roster).
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,13 +48,13 @@ impl Replication {
     pub(crate) async fn run(self, sessions: Sessions, mut reclaiming: Option<TaskTrackerToken>) {
         let node = &self.0.node;
         tokio::spawn(boxed(self.0.lapses.clone().run(node.closed())));
-        keep_wills(sessions.host());
+        serve_wills(sessions.host());
         tokio::select! {
             () = node.closed().cancelled_owned() => return,
             () = self.0.is_wanted.notified() => {}
             () = self.keep_registry_only(&sessions) => {}
         }
-        deposit_wills(sessions.host(), sessions.wills());
+        upload_wills(sessions.host(), sessions.wills());
         let options =
             RegisterOptions { description: "gateways: sessions of clients".into(), ..Default::default() };
         let asked = (node.clone(), sessions.clone());

@@ -1,4 +1,4 @@
-//! Decides when a keeper publishes the deposited wills, and when it reports that. A sans-IO state machine.
+//! Decides when a server publishes the uploaded wills, and when it reports that. A sans-IO state machine.
 
 use std::time::Duration;
 
@@ -7,15 +7,15 @@ use macula::sites::CUT_OFF_SITES_MIN;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::message::{BACKOFF, BYTES_MAX, Deposit, DepositedWill, WILLS_MAX, checksum};
+use super::message::{BACKOFF, BYTES_MAX, ExportedWill, WILLS_MAX, WillUpdate, checksum};
 
-/// Time from the death of a site's last gateway to its wills. By then, the keeper knows whether it reaches the other sites.
+/// Time from the death of a site's last gateway to its wills. By then, the server knows whether it reaches the other sites.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// Time for the sites to return after the keeper has started or has been cut off.
+/// Time for the sites to return after the server has started or has been cut off.
 const RETURN_GRACE: Duration = Duration::from_secs(90);
 
-/// Interval at which a keeper that is cut off checks whether it still is.
+/// Interval at which a server that is cut off checks whether it still is.
 const CUT_OFF_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time by which a gateway must outlive another one to have taken over its wills. Two that fail together are declared
@@ -59,9 +59,9 @@ struct GatewayWills {
     id: NodeId,
     run: u64,
     round: u64,
-    wills: Vec<DepositedWill>,
+    wills: Vec<ExportedWill>,
     /// The wills that are being published, with their message ids as keys.
-    due: Vec<DepositedWill>,
+    due: Vec<ExportedWill>,
     /// The topics of the scope's published wills, if the gateway has to get a report.
     unreported: Option<Vec<String>>,
     #[serde(skip)]
@@ -78,7 +78,7 @@ pub(super) struct Job {
 }
 
 pub(super) enum Task {
-    Publish(Vec<DepositedWill>),
+    Publish(Vec<ExportedWill>),
     Report(Vec<String>),
 }
 
@@ -115,14 +115,14 @@ impl WillLedger {
     }
 
     /// Applies a gateway's request, and returns the response or the reason for a refusal.
-    pub(super) fn deposit(
+    pub(super) fn update(
         &mut self,
         key: u64,
         id: NodeId,
-        deposit: Deposit,
+        update: WillUpdate,
     ) -> Result<Option<u64>, &'static str> {
         if !self.find(key).is_ok_and(|at| self.sites[at].gateways.iter().any(|it| it.id == id)) {
-            if deposit.removed.is_some() {
+            if update.removed.is_some() {
                 return Ok(None);
             }
             if self.sites.len() >= SITES_MAX {
@@ -133,7 +133,7 @@ impl WillLedger {
             self.restore(SiteWills { key, ..SiteWills::default() });
         }
         let at = self.find(key).expect("the site exists or was just added");
-        self.sites[at].deposit(id, deposit).map(Some)
+        self.sites[at].update(id, update).map(Some)
     }
 
     /// Removes the selected gateways with their wills.
@@ -153,7 +153,7 @@ impl WillLedger {
         }
     }
 
-    /// Applies the membership and the time. The keeper `is_alone` if no member answers it.
+    /// Applies the membership and the time. The server `is_alone` if no member answers it.
     pub(super) fn review(
         &mut self,
         now: Instant,
@@ -213,8 +213,8 @@ impl WillLedger {
 }
 
 impl SiteWills {
-    fn deposit(&mut self, id: NodeId, deposit: Deposit) -> Result<u64, &'static str> {
-        let Deposit { run, version, round, added: mut wills, removed, .. } = deposit;
+    fn update(&mut self, id: NodeId, update: WillUpdate) -> Result<u64, &'static str> {
+        let WillUpdate { run, version, round, added: mut wills, removed, .. } = update;
         let at = self.find_or_add(id)?;
         let gateway = &self.gateways[at];
         if run == gateway.run && version < gateway.version {
@@ -228,7 +228,7 @@ impl SiteWills {
                 wills.push(old.clone());
             }
         }
-        if wills.len() > WILLS_MAX || wills.iter().map(DepositedWill::bytes).sum::<usize>() > BYTES_MAX {
+        if wills.len() > WILLS_MAX || wills.iter().map(ExportedWill::bytes).sum::<usize>() > BYTES_MAX {
             return Err("the gateway has too many wills");
         }
         let sum = checksum(&wills);
@@ -314,7 +314,7 @@ impl SiteWills {
                 && gateway.absent_since.is_some_and(|since| review.has_come(since + TAKEOVER_TIME, now))
             {
                 gateway.wills.clear();
-                // The report makes it deposit them again.
+                // The report makes it upload them again.
                 gateway.unreported.get_or_insert_default();
                 self.is_unsaved = true;
             }
@@ -322,7 +322,7 @@ impl SiteWills {
     }
 
     /// Moves the selected wills of a gateway to those that are being published.
-    fn make_due(&mut self, at: usize, is_due: &mut dyn FnMut(&DepositedWill) -> bool) {
+    fn make_due(&mut self, at: usize, is_due: &mut dyn FnMut(&ExportedWill) -> bool) {
         let mut due = Vec::new();
         for will in &self.gateways[at].wills {
             if is_due(will) {
@@ -337,7 +337,7 @@ impl SiteWills {
             gateway.wills.retain(|it| !contains(&due, it.key));
             let topics = gateway.unreported.get_or_insert_default();
             let mut bytes: usize = topics.iter().map(String::len).sum();
-            for DepositedWill { will, .. } in &due {
+            for ExportedWill { will, .. } in &due {
                 if bytes < BYTES_MAX && !topics.contains(&will.topic) {
                     bytes += will.topic.len();
                     topics.push(will.topic.clone());
@@ -365,7 +365,7 @@ impl SiteWills {
     }
 }
 
-fn contains(wills: &[DepositedWill], key: u64) -> bool {
+fn contains(wills: &[ExportedWill], key: u64) -> bool {
     wills.iter().any(|will| will.key == key)
 }
 

@@ -4,7 +4,7 @@ use super::*;
 
 const NOTHING: [&str; 0] = [];
 
-/// A keeper of one site.
+/// A server of one site.
 struct Fixture {
     ledger: WillLedger,
     now: Instant,
@@ -17,8 +17,8 @@ impl Fixture {
         Self { ledger: WillLedger::new(start), now: start + RETURN_GRACE, are_jobs_failing: false }
     }
 
-    fn deposit(&mut self, gateway: u8, run: u64, added: Vec<DepositedWill>) {
-        self.ledger.deposit(0, id(gateway), Deposit { run, added, ..Deposit::default() }).unwrap();
+    fn update(&mut self, gateway: u8, run: u64, added: Vec<ExportedWill>) {
+        self.ledger.update(0, id(gateway), WillUpdate { run, added, ..WillUpdate::default() }).unwrap();
     }
 
     /// Follows the deadlines for `secs`, and returns each job with its second.
@@ -52,55 +52,55 @@ fn id(number: u8) -> NodeId {
 }
 
 /// Returns a will, which is retained if its topic is a capital letter.
-fn will(topic: char, delay_secs: u64) -> DepositedWill {
+fn will(topic: char, delay_secs: u64) -> ExportedWill {
     let retain = topic.is_uppercase();
     let will =
         json!({ "topic": topic, "payload": "", "quality": 1, "retain": retain, "delay_secs": delay_secs });
-    DepositedWill { key: topic.into(), will: serde_json::from_value(will).unwrap() }
+    ExportedWill { key: topic.into(), will: serde_json::from_value(will).unwrap() }
 }
 
 #[test]
 fn a_will_waits_for_the_grace_period_and_for_its_delay() {
-    let mut keeper = Fixture::new();
-    keeper.deposit(1, 1, vec![will('a', 0), will('b', 100), will('c', u64::MAX)]);
-    assert_eq!([keeper.run(14, &[]), keeper.run(60, &[1])], [NOTHING; 2]);
-    assert_eq!(keeper.run(600, &[]), ["15 publish a", "100 publish b"]);
-    assert_eq!(keeper.run(600, &[1]), ["0 report [ab] to 1"]);
+    let mut server = Fixture::new();
+    server.update(1, 1, vec![will('a', 0), will('b', 100), will('c', u64::MAX)]);
+    assert_eq!([server.run(14, &[]), server.run(60, &[1])], [NOTHING; 2]);
+    assert_eq!(server.run(600, &[]), ["15 publish a", "100 publish b"]);
+    assert_eq!(server.run(600, &[1]), ["0 report [ab] to 1"]);
 }
 
 #[test]
 fn a_site_is_missing_with_its_last_gateway_and_each_gets_the_report() {
-    let mut keeper = Fixture::new();
-    keeper.deposit(1, 1, vec![will('a', 0)]);
-    keeper.deposit(2, 1, vec![will('b', 0), will('c', 0)]);
-    keeper.deposit(3, 1, vec![will('c', 0), will('d', 0)]);
-    assert_eq!([keeper.run(600, &[2, 3]), keeper.run(60, &[3])], [NOTHING; 2]);
-    assert_eq!(keeper.run(600, &[]), ["15 publish bc", "15 publish d"]);
-    keeper.deposit(4, 1, Vec::new());
-    assert_eq!(keeper.run(600, &[1, 4]), ["0 report [bcd] to 1", "0 report [bcd] to 4"]);
+    let mut server = Fixture::new();
+    server.update(1, 1, vec![will('a', 0)]);
+    server.update(2, 1, vec![will('b', 0), will('c', 0)]);
+    server.update(3, 1, vec![will('c', 0), will('d', 0)]);
+    assert_eq!([server.run(600, &[2, 3]), server.run(60, &[3])], [NOTHING; 2]);
+    assert_eq!(server.run(600, &[]), ["15 publish bc", "15 publish d"]);
+    server.update(4, 1, Vec::new());
+    assert_eq!(server.run(600, &[1, 4]), ["0 report [bcd] to 1", "0 report [bcd] to 4"]);
 }
 
 #[test]
 fn a_quick_restart_publishes_the_wills_that_the_gateway_has_lost() {
-    let mut keeper = Fixture::new();
-    keeper.deposit(1, 1, vec![will('a', 0), will('B', 0), will('c', 0)]);
-    keeper.deposit(1, 2, vec![will('c', 0)]);
-    assert_eq!(keeper.run(600, &[1]), ["0 publish a", "0 report [a] to 1"]);
+    let mut server = Fixture::new();
+    server.update(1, 1, vec![will('a', 0), will('B', 0), will('c', 0)]);
+    server.update(1, 2, vec![will('c', 0)]);
+    assert_eq!(server.run(600, &[1]), ["0 publish a", "0 report [a] to 1"]);
 }
 
 #[test]
 fn a_failed_will_is_retried_until_its_site_returns() {
-    let mut keeper = Fixture { are_jobs_failing: true, ..Fixture::new() };
-    keeper.deposit(1, 1, vec![will('a', 0)]);
-    assert_eq!(keeper.run(25, &[]), ["15 publish a", "17 publish a", "21 publish a"]);
-    assert_eq!(keeper.run(3, &[1]), ["0 report [a] to 1", "2 report [a] to 1"]);
+    let mut server = Fixture { are_jobs_failing: true, ..Fixture::new() };
+    server.update(1, 1, vec![will('a', 0)]);
+    assert_eq!(server.run(25, &[]), ["15 publish a", "17 publish a", "21 publish a"]);
+    assert_eq!(server.run(3, &[1]), ["0 report [a] to 1", "2 report [a] to 1"]);
 }
 
 #[test]
 fn an_oversized_overtaken_or_baseless_request_changes_nothing() {
-    let mut keeper = Fixture::new();
+    let mut server = Fixture::new();
     let mut send = |version, added, removed| {
-        keeper.ledger.deposit(0, id(1), Deposit { version, added, removed, ..Deposit::default() })
+        server.ledger.update(0, id(1), WillUpdate { version, added, removed, ..WillUpdate::default() })
     };
     assert_eq!(send(1, vec![will('b', 0)], Some(Vec::new())), Ok(None));
     assert_eq!(send(3, vec![will('a', 0)], None), Ok(Some('a'.into())));
@@ -109,5 +109,5 @@ fn an_oversized_overtaken_or_baseless_request_changes_nothing() {
     let mut large = will('b', 0);
     large.will.topic = "b".repeat(BYTES_MAX);
     send(5, vec![large], None).unwrap_err();
-    assert_eq!(keeper.run(60, &[]), ["15 publish a"]);
+    assert_eq!(server.run(60, &[]), ["15 publish a"]);
 }

@@ -1,4 +1,4 @@
-//! The requests between a site's gateway and the keeper of its wills.
+//! The requests between a site's gateway and the server of its wills.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::SavedWill;
 
-/// Maximum number of wills that one gateway deposits, and their maximum total [size](DepositedWill::bytes).
+/// Maximum number of wills that one gateway uploads, and their maximum total [size](ExportedWill::bytes).
 pub(super) const WILLS_MAX: usize = 2_048;
 pub(super) const BYTES_MAX: usize = 512 * 1024;
 
@@ -25,13 +25,13 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A will with the mesh's names.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct DepositedWill {
+pub(super) struct ExportedWill {
     /// A hash of the will and its session's name, which stays the same when the client reconnects.
     pub(super) key: u64,
     pub(super) will: SavedWill,
 }
 
-impl DepositedWill {
+impl ExportedWill {
     /// Returns the size in a request.
     pub(super) fn bytes(&self) -> usize {
         serde_json::to_vec(self).map_or(0, |json| json.len())
@@ -40,9 +40,9 @@ impl DepositedWill {
 
 /// A change to the wills of the calling gateway.
 ///
-/// The response is the [`checksum`] of the keeper's list, or `null` if the keeper has none to change.
+/// The response is the [`checksum`] of the server's list, or `null` if the server has none to change.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(super) struct Deposit {
+pub(super) struct WillUpdate {
     /// The prefix of the gateway's scope.
     pub(super) scope: String,
     /// Random identifier of the gateway's process.
@@ -51,12 +51,12 @@ pub(super) struct Deposit {
     pub(super) version: u64,
     /// Number of reports within the run. It gives the wills new message ids for each outage.
     pub(super) round: u64,
-    pub(super) added: Vec<DepositedWill>,
+    pub(super) added: Vec<ExportedWill>,
     /// The keys of the wills to remove, or `None` to remove all.
     pub(super) removed: Option<Vec<u64>>,
 }
 
-pub(super) fn checksum(wills: &[DepositedWill]) -> u64 {
+pub(super) fn checksum(wills: &[ExportedWill]) -> u64 {
     wills.iter().fold(0, |sum, will| sum.wrapping_add(will.key))
 }
 

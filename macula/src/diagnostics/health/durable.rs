@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use macula_diagnostics::Finding;
 use macula_diagnostics::health::{
-    BacklogFacts, BacklogOutlook, DurableFacts, HealthFinding, LossFacts, durable_findings,
+    BacklogFacts, BacklogOutlook, DurableFacts, HealthFinding, LossFacts, durable_findings, name,
 };
 use macula_proto::sort::CollectTree as _;
 use macula_stream::{Backlog, GATEWAY_SUBSCRIPTION, LINK_PREFIX, Loss, Parked, WhenFull};
@@ -14,6 +15,9 @@ use crate::{Node, NodeId};
 
 /// Time for which a subscribing node must be absent before another one counts as its replacement.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
+
+/// Time for which a replaced board's outbox is reported.
+const REPLACEMENT_WARNING_LIFETIME: Duration = Duration::from_hours(24);
 
 impl Node {
     pub(super) fn durable_checks(&self) -> Vec<HealthFinding> {
@@ -38,7 +42,9 @@ impl Node {
         facts.bytes_max = usage.bytes_max;
         facts.is_limited_by_disk = usage.is_limited_by_disk;
         facts.disk_error = durable.storage_error();
-        durable_findings(&facts)
+        let mut findings = replacement_warnings(self);
+        findings.append(&mut durable_findings(&facts));
+        findings
     }
 
     fn live_names(&self) -> BTreeMap<NodeId, String> {
@@ -120,4 +126,11 @@ fn loss_facts(loss: Loss) -> LossFacts {
     facts.messages = loss.messages;
     facts.explanation = loss.reason.explanation();
     facts
+}
+
+fn replacement_warnings(node: &Node) -> Vec<HealthFinding> {
+    let mut warnings = node.inner.sites.replacements.lock();
+    warnings.retain(|it| it.at.elapsed() < REPLACEMENT_WARNING_LIFETIME);
+    let advice = "check the site's history for a gap; `macula_ctl durable losses --clear` ends this warning";
+    warnings.iter().map(|it| Finding::warning(name::DURABLE, it.message.clone(), advice)).collect()
 }

@@ -20,7 +20,7 @@ use macula_transport::tasks::spawn_blocking;
 use macula_trust::CertificateManager;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::roster::{Occasion, Roster, Sighting, Unsaved};
@@ -57,6 +57,13 @@ pub(crate) struct SiteKeeper {
     pub(crate) monitor: Mutex<Monitor>,
     /// Wakes the monitor's task when its deadlines may have changed.
     pub(crate) monitor_changed: Notify,
+    pub(crate) replacements: Mutex<Vec<ReplacementWarning>>,
+}
+
+/// A warning that a replaced board may have held messages.
+pub(crate) struct ReplacementWarning {
+    pub(crate) message: String,
+    pub(crate) at: Instant,
 }
 
 /// The state of `fleet.monitor`.
@@ -90,6 +97,7 @@ impl SiteKeeper {
             changed: Notify::new(),
             monitor: Mutex::default(),
             monitor_changed: Notify::new(),
+            replacements: Mutex::default(),
             queries: Semaphore::new(QUERIES_MAX),
         };
         drop(keeper.updated());

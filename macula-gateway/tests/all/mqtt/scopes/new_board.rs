@@ -53,3 +53,29 @@ async fn commands_wait_for_a_sleeping_device_and_keep_their_order() {
     publish(&server, 0, &["sites/van/valve/set 3"]).await;
     assert_eq!(received(&mut valve).await, [0, 1, 2, 3].map(|number| format!("valve/set {number}")));
 }
+
+#[tokio::test(start_paused = true)]
+async fn commands_beyond_the_limit_are_counted_unless_their_device_is_back() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = failed_board(&world, &server, &lan).await;
+    let new = board(&world, &lan, "new").set("durable.backlog_bytes_max", "64KiB");
+    let new = start(new.ticket(&ticket(&server, &lan).await)).await;
+    let mut lamp = subscriber(&new, persistent("lamp"), "lamp/set").await;
+    sleep(2 * SECOND).await;
+    let operator = server.node().operator();
+    operator
+        .assign_durable(server.node().realm(), old, GATEWAY_SUBSCRIPTION, new.node().node_id())
+        .await
+        .unwrap();
+    assert_eq!(received(&mut lamp).await, ["lamp/set 0"]);
+
+    let command = format!("sites/van/valve/set {}", "x".repeat(1_000));
+    publish(&server, 0, &[command.as_str(); 30]).await;
+    publish(&server, 0, &["sites/van/lamp/set 1"]).await;
+    assert_eq!(received(&mut lamp).await, ["lamp/set 1"]);
+    let delivered = received(&mut subscriber(&new, persistent("valve"), "valve/set").await).await.len();
+    let lost: u64 = new.node().operator().losses().iter().map(|loss| loss.messages).sum();
+    assert!(lost > 0);
+    assert_eq!(delivered as u64 + lost, 31);
+}

@@ -13,7 +13,7 @@ fn world() -> World {
     World { internet: MemoryUdp::default(), directory: tempfile::tempdir().unwrap() }
 }
 
-async fn keeper(world: &World) -> TestGateway {
+async fn will_server(world: &World) -> TestGateway {
     start(world.builder(&world.internet, "server").listen(SERVER).set("fleet.wills", "true")).await
 }
 
@@ -41,7 +41,7 @@ async fn sorted(client: &mut Probe) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn each_outage_publishes_the_wills_once_and_the_return_corrects_them() {
     let world = world();
-    let server = keeper(&world).await;
+    let server = will_server(&world).await;
     let second = world.builder(&world.internet, "second").listen("203.0.113.2:4000").seed(SERVER);
     let _second = start(second.set("fleet.wills", "true")).await;
     let lan = world.lan(1);
@@ -78,7 +78,7 @@ async fn each_outage_publishes_the_wills_once_and_the_return_corrects_them() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_server_remembers_the_wills_and_that_it_has_published_them() {
     let world = world();
-    let mut server = keeper(&world).await;
+    let mut server = will_server(&world).await;
     let lan = world.lan(1);
     let van = settled(world.scoped(&lan, "van")).await;
     let _plug = plug(&van).await;
@@ -88,7 +88,7 @@ async fn a_restarted_server_remembers_the_wills_and_that_it_has_published_them()
             std::fs::remove_dir_all(world.directory.path().join("server/site-wills")).unwrap();
         }
         set_uplink(&lan, is_up).await;
-        server = keeper(&world).await;
+        server = will_server(&world).await;
         sleep(2 * MINUTE).await;
         assert_eq!(retained(&server, "#").await, [if is_up { ONLINE } else { OFFLINE }], "{loses_files}");
     }
@@ -128,7 +128,7 @@ async fn a_server_that_is_cut_off_reports_only_itself() {
 #[tokio::test(start_paused = true)]
 async fn a_device_that_moves_to_the_other_gateway_during_an_outage_is_online_afterwards() {
     let world = world();
-    let server = keeper(&world).await;
+    let server = will_server(&world).await;
     let lan = world.lan(1);
     let van = settled(world.scoped(&lan, "van")).await;
     let spare = settled(world.spare_of_van(&lan)).await;
@@ -149,7 +149,7 @@ async fn a_will_needs_the_rights_of_its_site_and_of_its_user() {
         Some(Policy::parse("test", &format!("{all}{rules}")).unwrap())
     };
     let world = world();
-    let server = keeper(&world).await;
+    let server = will_server(&world).await;
     let lan = world.lan(1);
     let van = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
     let mut host = subscriber(&server, clean("host"), "#").await;
@@ -189,4 +189,52 @@ async fn only_a_changed_will_uses_the_uplink_and_only_with_the_key() {
     }
     assert!((costs[0] + 20 * 100..costs[0] + 20 * 1_000).contains(&costs[2]), "{costs:?}");
     assert!(costs[3] < costs[1] + 2_000, "{costs:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_sides_agree_on_a_device_that_leaves_during_an_outage() {
+    let world = world();
+    let server = will_server(&world).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van")).await;
+    for (is_orderly, status) in [(true, "z/plug online"), (false, "z/plug bye")] {
+        let mut plug = plug(&van).await;
+        set_uplink(&lan, false).await;
+        assert_eq!(retained(&server, "#").await, [OFFLINE]);
+        if is_orderly {
+            plug.send(0xE0, &[]).await;
+            sleep(SECOND).await;
+        }
+        drop(plug);
+        set_uplink(&lan, true).await;
+        assert_eq!(retained(&van, "#").await, [status]);
+        assert_eq!(retained(&server, "#").await, [format!("sites/van/{status}")]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retained_will_passes_to_a_new_board_and_ends_with_the_site() {
+    let world = world();
+    let server = will_server(&world).await;
+    let operator = server.node().operator();
+    let lan = world.lan(1);
+    let old = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    let _plug = plug(&old).await;
+    drop(Connect { will: Some("sites/van/z/other"), will_retain: true, ..clean("other") }.to(&server).await);
+    sleep(MINUTE).await;
+    set_uplink(&lan, false).await;
+
+    let lan = world.lan(2);
+    let new = world.scoped(&lan, "new").set("scope.name", "van");
+    let new = settled(new.ticket(&ticket(&server, &lan).await)).await;
+    operator.replace_site(old.node().node_id(), new.node().node_id()).await.unwrap();
+    assert_eq!(retained(&new, "#").await, ["z/plug bye"]);
+
+    let is_about_outbox = |warning: &String| warning.contains("the old board of van");
+    assert!(warnings(&server).await.iter().any(is_about_outbox));
+    operator.clear_losses();
+    assert!(!warnings(&server).await.iter().any(is_about_outbox));
+
+    operator.retire_site(new.node().node_id(), true).await.unwrap();
+    assert_eq!(retained(&server, "#").await, ["sites/van/z/other bye"]);
 }

@@ -2,7 +2,7 @@
 //!
 //! | Topic | Leaves the scope | Enters it |
 //! |---|---|---|
-//! | Exported | Everything | Tombstones, and the values of the scope's own nodes |
+//! | Exported | Everything | Tombstones, and the values of the scope's own nodes. A will from a server, if the scope has no value |
 //! | Imported | Tombstones | Everything |
 
 use std::sync::Arc;
@@ -11,11 +11,13 @@ use bytes::Bytes;
 use macula_membership::{Member, Membership as _};
 use macula_platform::ScopeBoundary;
 use macula_platform::node::SharedState;
-use macula_proto::{Name, Realm, UnixMillis};
-use macula_pubsub::{StoredValueReader, StoredValueSigner};
+use macula_proto::{Name, Realm, UnixMillis, decode, wire};
+use macula_pubsub::{MESSAGE_ID, StoredValueReader, StoredValueSigner};
 
+use crate::gateway::is_site_will_id;
 use crate::node::core::{Core, PeerView};
-use crate::node::wiring::scope::ScopeMember;
+use crate::node::wiring::scope::{ScopeMember, ScopeTag};
+use crate::node::wiring::tags::WILLS_TAG;
 
 struct ValueBoundary {
     member: Arc<ScopeMember>,
@@ -106,6 +108,17 @@ impl ScopeBoundary for ValueBoundary {
             || self.is_imported(topic)
     }
 
+    /// A will that a server has published has replaced the value which a new board would have inherited.
+    fn may_fill(&self, topic: &Name, value: &Bytes) -> bool {
+        if !self.is_exported(topic) || !message_id(value).is_some_and(|id| is_site_will_id(&id)) {
+            return false;
+        }
+        let publisher = self.reader.publisher(value);
+        self.peer_view.membership.members().iter().any(|it| {
+            Some(it.id()) == publisher && it.tags.contains_key(WILLS_TAG) && ScopeTag::of(it).is_none()
+        })
+    }
+
     fn is_orphan(&self, topic: &Name, value: &Bytes) -> bool {
         let is_retired = |node| self.peer_view.trust_store.is_retired(&node);
         self.reader.publisher(value).is_some_and(is_retired)
@@ -123,4 +136,10 @@ impl ScopeBoundary for ValueBoundary {
     fn reissue(&self, topic: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
         self.signer.reissue(self.realm(), topic, value, at, shift_ms)
     }
+}
+
+fn message_id(value: &Bytes) -> Option<Bytes> {
+    let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
+    let body: wire::Retained = decode(signed.body).ok()?;
+    body.headers.into_iter().find(|header| header.name == MESSAGE_ID).map(|header| header.value)
 }

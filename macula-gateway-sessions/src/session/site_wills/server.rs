@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::{Job, Review, Task, WillLedger};
-use super::message::{Deposit, DepositedWill, REPORT_DELAY, call};
+use super::message::{ExportedWill, REPORT_DELAY, WillUpdate, call};
 use crate::session::host::Host;
 use crate::session::wills::LOSS_NAME;
 
@@ -39,7 +39,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Maximum time for which a report waits for backlogs.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Keeper {
+struct WillServer {
     host: Arc<Host>,
     directory: Option<PathBuf>,
     ledger: Mutex<WillLedger>,
@@ -47,7 +47,7 @@ struct Keeper {
 }
 
 /// Starts keeping the wills of sites, if `fleet.wills` is set. Blocks on disk I/O.
-pub(in crate::session) fn keep_wills(host: &Arc<Host>) {
+pub(in crate::session) fn serve_wills(host: &Arc<Host>) {
     let operator = host.node().operator();
     if !operator.config().fleet.wills {
         return;
@@ -69,15 +69,15 @@ pub(in crate::session) fn keep_wills(host: &Arc<Host>) {
             }
         }
     }
-    let keeper = Keeper { host: host.clone(), directory, ledger: ledger.into(), changed: Notify::new() };
-    host.spawn_until_closed(boxed(Arc::new(keeper).run()));
+    let server = WillServer { host: host.clone(), directory, ledger: ledger.into(), changed: Notify::new() };
+    host.spawn_until_closed(boxed(Arc::new(server).run()));
 }
 
-impl Keeper {
+impl WillServer {
     async fn run(self: Arc<Self>) {
         let node = self.host.node();
-        let keeper = self.clone();
-        let answer = move |call: Call| boxed(std::future::ready(keeper.answer(&call)));
+        let server = self.clone();
+        let answer = move |call: Call| boxed(std::future::ready(server.answer(&call)));
         let _registration = match node.operator().proxy().serve_wills(Box::new(answer)) {
             Ok(registration) => registration,
             Err(error) => return tracing::warn!(%error, "cannot keep the wills of sites"),
@@ -109,12 +109,12 @@ impl Keeper {
     }
 
     fn answer(&self, call: &Call) -> Result<Reply, HandlerError> {
-        let deposit: Deposit =
+        let update: WillUpdate =
             serde_json::from_slice(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
         // A node cannot suppress the wills of a certified scope by claiming its prefix.
         let certified = self.host.node().operator().mesh().scope_of(&call.caller).unwrap_or_default();
-        let site = hash(&[certified.as_bytes(), &[0], deposit.scope.as_bytes()]);
-        let checksum = self.ledger.lock().deposit(site, call.caller, deposit).map_err(HandlerError::new)?;
+        let site = hash(&[certified.as_bytes(), &[0], update.scope.as_bytes()]);
+        let checksum = self.ledger.lock().update(site, call.caller, update).map_err(HandlerError::new)?;
         self.changed.notify_one();
         Ok(Reply::new(checksum.map_or_else(|| "null".to_owned(), |sum| sum.to_string())))
     }
@@ -140,12 +140,12 @@ impl Keeper {
     /// Writes or deletes the files of sites, and returns whether that has succeeded.
     async fn save(self: &Arc<Self>, files: Vec<(u64, Option<Vec<u8>>)>) -> bool {
         let Some(directory) = self.directory.clone().filter(|_| !files.is_empty()) else { return true };
-        let keeper = self.clone();
+        let server = self.clone();
         let write_all = move || {
             let mut failure = None;
             for (site, content) in files {
                 if let Err(error) = write(&directory, site, content.as_deref()) {
-                    keeper.ledger.lock().on_write_failed(site);
+                    server.ledger.lock().on_write_failed(site);
                     failure = Some(error);
                 }
             }
@@ -168,15 +168,15 @@ impl Keeper {
     }
 
     /// Publishes a will if its gateway could do so now. Returns `false` if it has to be retried.
-    async fn publish(&self, gateway: NodeId, deposited: &DepositedWill) -> bool {
+    async fn publish(&self, gateway: NodeId, exported: &ExportedWill) -> bool {
         let node = self.host.node();
         let lose = |reason, cause: &str| {
             tracing::warn!(gateway = %gateway.short(), cause, "could not publish a site's will");
             node.operator().record_loss(LOSS_NAME, reason, 1);
             true
         };
-        let Some(will) = deposited.will.read() else { return lose(DropReason::Rejected, "it is malformed") };
-        let mut message = will.with_id(deposited.key.into()).message.starting_now().through_outbox();
+        let Some(will) = exported.will.read() else { return lose(DropReason::Rejected, "it is malformed") };
+        let mut message = will.with_id(exported.key.into()).message.starting_now().through_outbox();
         let topic = &message.topic;
         if !node.operator().allows(&Principal::Node(gateway), &node.realm(), Right::Publish, topic.as_str()) {
             return lose(DropReason::Forbidden, &format!("the site may not publish on `{topic}`"));

@@ -1,10 +1,11 @@
-//! Keeps the keepers' copies of a gateway's exported and shared wills up to date.
+//! Keeps the servers' copies of a gateway's exported and shared wills up to date.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::authorization::{Principal, Right};
+use macula::membership::EventReceiver;
 use macula::plugin::Rejection;
 use macula::pubsub::Scope;
 use macula::{Call, HandlerError, NodeId, Reply};
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::correction::correct_statuses;
-use super::message::{BACKOFF, BYTES_MAX, Deposit, DepositedWill, WILLS_MAX, call, checksum};
+use super::message::{BACKOFF, BYTES_MAX, ExportedWill, WILLS_MAX, WillUpdate, call, checksum};
 use crate::session::host::Host;
 use crate::session::state::Session;
 use crate::session::wills::Wills;
@@ -29,11 +30,11 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Interval between the reviews that notice changed rights and inherited sessions.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Minimum average interval between requests to one keeper, and the number of requests that may come sooner.
+/// Minimum average interval between requests to one server, and the number of requests that may come sooner.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
 const REQUEST_BURST: u32 = 20;
 
-struct Depositor {
+struct WillUploader {
     host: Arc<Host>,
     wills: Arc<Wills>,
     scope: Arc<Scope>,
@@ -44,72 +45,96 @@ struct Depositor {
 
 #[derive(Default)]
 struct CurrentWills {
-    wills: Vec<DepositedWill>,
+    wills: Vec<ExportedWill>,
+    /// The topics of the latest retained wills that have left `wills`, which a server may not have learnt in time.
+    withdrawn: VecDeque<String>,
     /// The keys of the wills that a plugin has rejected.
     invalid: BTreeSet<u64>,
-    /// The live keepers, with the identifiers of their processes.
-    keepers: BTreeMap<NodeId, u64>,
+    /// The live servers, with the identifiers of their processes.
+    servers: BTreeMap<NodeId, u64>,
     round: u64,
 }
 
-/// The state that a keeper has confirmed.
+/// The state that a server has confirmed.
 #[derive(Default)]
 struct Confirmed {
     /// `None` if the next request must have the whole list.
-    wills: Option<Vec<DepositedWill>>,
-    /// The keeper's process, the round and the checksum, unless the keeper has been absent since.
-    summary: Option<[u64; 3]>,
+    wills: Option<Vec<ExportedWill>>,
+    /// `None` if the server has been absent since.
+    summary: Option<Summary>,
 }
 
-/// Starts depositing the wills with all keepers, if the node has a scope.
-pub(in crate::session) fn deposit_wills(host: &Arc<Host>, wills: &Arc<Wills>) {
+/// The values whose change requires a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Summary {
+    /// The identifier of the server's process.
+    instance: u64,
+    round: u64,
+    checksum: u64,
+}
+
+/// Starts uploading the wills to all servers, if the node has a scope.
+pub(in crate::session) fn upload_wills(host: &Arc<Host>, wills: &Arc<Wills>) {
     if let Some(scope) = host.node().operator().scope() {
-        let depositor = Depositor {
+        let uploader = WillUploader {
             host: host.clone(),
             wills: wills.clone(),
             scope: scope.clone(),
             current: Mutex::default(),
             updates: watch::Sender::new(0),
         };
-        host.spawn_until_closed(boxed(Arc::new(depositor).run()));
+        host.spawn_until_closed(boxed(Arc::new(uploader).run()));
     }
 }
 
-impl Depositor {
+impl WillUploader {
     async fn run(self: Arc<Self>) {
         let node = self.host.node();
         let proxy = node.operator().proxy();
         let mut registration = None;
         let mut served = BTreeSet::new();
-        // The wills of an orderly stop may not leave the outbox, so the keepers hold them until they see the node leave.
+        // The wills of an orderly stop may not leave the outbox, so the servers hold them until they see the node leave.
         while !node.operator().is_shutting_down() {
             let mut events = node.member_events();
-            let keepers = proxy.will_keepers();
-            if !keepers.is_empty() {
+            let servers = proxy.will_keepers();
+            if !servers.is_empty() {
                 self.review().await;
                 if registration.is_none() {
-                    let depositor = self.clone();
+                    let uploader = self.clone();
                     let serving =
-                        proxy.serve_wills(Box::new(move |call| boxed(depositor.clone().answer(call))));
+                        proxy.serve_wills(Box::new(move |call| boxed(uploader.clone().answer(call))));
                     registration = serving
-                        .inspect_err(|error| tracing::warn!(%error, "cannot deposit the wills at the server"))
+                        .inspect_err(|error| tracing::warn!(%error, "cannot upload the wills to the server"))
                         .ok();
                 }
             }
-            for keeper in keepers.keys() {
-                if registration.is_some() && served.insert(*keeper) {
-                    self.host.spawn_until_closed(boxed(self.clone().serve(*keeper)));
+            for server in servers.keys() {
+                if registration.is_some() && served.insert(*server) {
+                    self.host.spawn_until_closed(boxed(self.clone().serve(*server)));
                 }
             }
-            self.current.lock().keepers = keepers;
+            self.current.lock().servers = servers;
             self.updates.send_modify(|count| *count += 1);
             tokio::select! {
                 biased;
-                _ = events.recv() => {}
+                () = self.servers_changed(&mut events) => {}
                 () = self.wills.changed.notified() => {}
                 () = sleep(REVIEW_INTERVAL) => {}
             }
             sleep(SETTLE_TIME).await;
+        }
+    }
+
+    /// Waits until a server has come, gone or restarted, or until events were missed.
+    async fn servers_changed(&self, events: &mut EventReceiver) {
+        let operator = self.host.node().operator();
+        while let Ok(event) = events.recv().await {
+            // Most events are about other sites, and must not cost a scan of all members.
+            if operator.mesh().scope_of(&event.member().id()).is_none()
+                && operator.proxy().will_keepers() != self.current.lock().servers
+            {
+                return;
+            }
         }
     }
 
@@ -122,34 +147,34 @@ impl Depositor {
         let mut omitted = 0;
         for session in self.host.all() {
             let Some((will, rights)) = pending_will(&session) else { continue };
-            let Some(deposited) = self.export(will.clone(), session.name.digest()) else { continue };
-            let size = deposited.bytes();
+            let Some(exported) = self.export(will.clone(), session.name.digest()) else { continue };
+            let size = exported.bytes();
             if wills.len() >= WILLS_MAX || bytes + size > BYTES_MAX {
                 omitted += 1;
                 continue;
             }
-            let mut is_invalid = self.current.lock().invalid.contains(&deposited.key);
+            let mut is_invalid = self.current.lock().invalid.contains(&exported.key);
             if !is_invalid
-                && !valid.contains(&deposited.key)
+                && !valid.contains(&exported.key)
                 && let Some(validation) = will.message.validation(self.host.node(), &rights)
             {
                 is_invalid = matches!(validation.await, Err(Rejection::Invalid { .. }));
             }
             if is_invalid {
-                invalid.insert(deposited.key);
+                invalid.insert(exported.key);
             } else {
                 bytes += size;
-                wills.push(deposited);
+                wills.push(exported);
             }
         }
         self.wills.set_undeposited(omitted);
         let mut current = self.current.lock();
-        current.wills = wills;
+        current.replace_wills(wills);
         current.invalid = invalid;
     }
 
     /// Converts a will to the mesh's names, unless it stays in the scope.
-    fn export(&self, mut will: Will, session: u64) -> Option<DepositedWill> {
+    fn export(&self, mut will: Will, session: u64) -> Option<ExportedWill> {
         let message = &mut will.message;
         message.topic =
             self.host.router().namespace.export(message.topic.clone(), &mut message.payload).ok()?;
@@ -159,14 +184,14 @@ impl Depositor {
             return None;
         }
         let will = SavedWill::of(&will).without_id();
-        Some(DepositedWill { key: hash(&[&session.to_le_bytes(), &serde_json::to_vec(&will).ok()?]), will })
+        Some(ExportedWill { key: hash(&[&session.to_le_bytes(), &serde_json::to_vec(&will).ok()?]), will })
     }
 
     fn allows(&self, node: NodeId, right: Right, topic: &str) -> bool {
         self.host.node().operator().allows(&Principal::Node(node), self.scope.realm(), right, topic)
     }
 
-    /// Handles a keeper's report of the topics on which it has published wills.
+    /// Handles a server's report of the topics on which it has published wills.
     async fn answer(self: Arc<Self>, call: Call) -> Result<Reply, HandlerError> {
         if !self.host.node().operator().proxy().will_keepers().contains_key(&call.caller) {
             return Err(HandlerError::new("the caller does not keep this gateway's wills"));
@@ -180,11 +205,13 @@ impl Depositor {
     async fn on_published(&self, topics: &[String]) {
         self.current.lock().round += 1;
         self.updates.send_modify(|count| *count += 1);
-        correct_statuses(&self.host, topics).await;
+        let mut retained = topics.to_vec();
+        retained.retain(|topic| self.current.lock().has_had_retained_will(topic));
+        correct_statuses(&self.host, topics, retained).await;
     }
 
-    /// Sends the changes to one keeper whenever it is present. Never returns.
-    async fn serve(self: Arc<Self>, keeper: NodeId) {
+    /// Sends the changes to one server whenever it is present. Never returns.
+    async fn serve(self: Arc<Self>, server: NodeId) {
         let node = self.host.node();
         let run = node.members().iter().find(|it| it.id() == node.node_id()).map_or(0, |it| it.instance);
         let mut updates = self.updates.subscribe();
@@ -195,10 +222,10 @@ impl Depositor {
         loop {
             let (instance, round, mut wills) = {
                 let current = self.current.lock();
-                (current.keepers.get(&keeper).copied(), current.round, current.wills.clone())
+                (current.servers.get(&server).copied(), current.round, current.wills.clone())
             };
-            wills.retain(|it| self.allows(keeper, Right::Subscribe, &it.will.topic));
-            let summary = instance.map(|instance| [instance, round, checksum(&wills)]);
+            wills.retain(|it| self.allows(server, Right::Subscribe, &it.will.topic));
+            let summary = instance.map(|instance| Summary { instance, round, checksum: checksum(&wills) });
             if summary.is_none() || summary == confirmed.summary {
                 confirmed.summary = summary;
                 let _ = updates.changed().await;
@@ -206,10 +233,10 @@ impl Depositor {
             }
             version += 1;
             let scope = self.scope.prefix().to_string();
-            let deposit = Deposit { scope, run, version, round, ..confirmed.changes_to(&wills) };
-            let Some(response) = call(node, keeper, serde_json::to_vec(&deposit).unwrap_or_default()).await
+            let update = WillUpdate { scope, run, version, round, ..confirmed.changes_to(&wills) };
+            let Some(response) = call(node, server, serde_json::to_vec(&update).unwrap_or_default()).await
             else {
-                // The keeper may have applied the request.
+                // The server may have applied the request.
                 confirmed.summary = None;
                 sleep(delay).await;
                 delay = BACKOFF.after(delay);
@@ -220,10 +247,10 @@ impl Depositor {
             if response == checksum(&wills).to_string() {
                 confirmed = Confirmed { wills: Some(wills), summary };
             } else if response == "null" {
-                // The keeper has lost its record, perhaps after publishing the wills.
+                // The server has lost its record, perhaps after publishing the wills.
                 let mut topics = Vec::new();
-                for deposited in before.wills.unwrap_or_default() {
-                    topics.push(deposited.will.topic);
+                for exported in before.wills.unwrap_or_default() {
+                    topics.push(exported.will.topic);
                 }
                 self.on_published(&topics).await;
             }
@@ -235,18 +262,36 @@ impl Depositor {
     }
 }
 
-impl Confirmed {
-    fn changes_to(&self, wills: &[DepositedWill]) -> Deposit {
-        let mut deposit = Deposit { added: wills.to_vec(), ..Deposit::default() };
-        if let Some(mut known) = self.wills.as_deref().map(keys) {
-            deposit.added.retain(|will| !known.remove(&will.key));
-            deposit.removed = Some(known.into_iter().collect());
+impl CurrentWills {
+    fn replace_wills(&mut self, wills: Vec<ExportedWill>) {
+        let kept = keys(&wills);
+        for ExportedWill { key, will } in std::mem::replace(&mut self.wills, wills) {
+            if will.retain && !kept.contains(&key) {
+                self.withdrawn.retain(|topic| *topic != will.topic);
+                self.withdrawn.push_front(will.topic);
+            }
         }
-        deposit
+        self.withdrawn.truncate(WILLS_MAX);
+    }
+
+    fn has_had_retained_will(&self, topic: &str) -> bool {
+        self.withdrawn.iter().any(|it| it == topic)
+            || self.wills.iter().any(|it| it.will.retain && it.will.topic == topic)
     }
 }
 
-fn keys(wills: &[DepositedWill]) -> BTreeSet<u64> {
+impl Confirmed {
+    fn changes_to(&self, wills: &[ExportedWill]) -> WillUpdate {
+        let mut update = WillUpdate { added: wills.to_vec(), ..WillUpdate::default() };
+        if let Some(mut known) = self.wills.as_deref().map(keys) {
+            update.added.retain(|will| !known.remove(&will.key));
+            update.removed = Some(known.into_iter().collect());
+        }
+        update
+    }
+}
+
+fn keys(wills: &[ExportedWill]) -> BTreeSet<u64> {
     let mut keys = BTreeSet::new();
     for will in wills {
         keys.insert(will.key);

@@ -1,0 +1,69 @@
+//! Reports the messages that a replaced board has not delivered, as far as this node can know of them.
+
+use std::time::Duration;
+
+use macula_proto::{NodeId, report};
+use macula_stream::DropReason;
+use tokio::time::{Instant, sleep};
+
+use super::{Site, SiteState, query};
+use crate::Node;
+use crate::node::wiring::sites::ReplacementWarning;
+
+/// Time in which a running board's outbox has to shrink.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A board whose outbox may not be empty.
+pub(super) struct Undelivered {
+    board: NodeId,
+    site: String,
+    /// Size of the outbox in the board's last report.
+    messages: u64,
+    /// Whether the board has only just sent that report.
+    is_current: bool,
+}
+
+/// Waits for as long as a board's outbox shrinks. Returns `None` if nothing suggests that messages remain.
+pub(super) async fn drain(node: &Node, board: NodeId) -> Option<Undelivered> {
+    let find = || node.operator().site_states().into_iter().find(|site| site.id == board);
+    let mut before = u64::MAX;
+    loop {
+        let is_current = find()?.state.is_present() && query::ask(node, board, &[], false).await.is_ok();
+        let Site { state, report, name, .. } = find()?;
+        let messages = report.map_or(0, |report| report.outbox.messages);
+        if messages == 0 && (is_current || state == SiteState::Left) {
+            return None;
+        }
+        if !is_current || messages >= before {
+            let site = node.operator().mesh().scope_of(&board).or(name).unwrap_or_else(|| board.short());
+            return Some(Undelivered { board, site, messages, is_current });
+        }
+        before = messages;
+        sleep(DRAIN_INTERVAL).await;
+    }
+}
+
+impl Undelivered {
+    /// Counts a known number of messages as lost, and warns of an unknown one.
+    pub(super) fn record(self, node: &Node) {
+        let Self { board, site, messages, is_current } = self;
+        if is_current {
+            node.operator().record_loss(&format!("outbox of {site}"), DropReason::Missed, messages);
+        } else {
+            let message = format!(
+                "the old board of {site} was offline when it was replaced, so any messages in its outbox are lost \
+                 (it last reported {messages})"
+            );
+            node.inner.sites.replacements.lock().push(ReplacementWarning { message, at: Instant::now() });
+        }
+        report!(
+            node.inner.core.events,
+            Warn,
+            "board_outbox_lost",
+            "a replaced board may not have delivered all its messages",
+            node = board,
+            site = site,
+            messages = messages
+        );
+    }
+}
