@@ -202,6 +202,12 @@ impl Scope {
         (self.local_name(names).is_some() || names == self.prefix.as_str()) && *realm == self.realm
     }
 
+    /// Returns whether the scope's clients can use a mesh topic, because it belongs to the scope or is shared.
+    pub fn serves(&self, realm: &Realm, topic: &Name) -> bool {
+        self.contains(realm, topic.as_str())
+            || (*realm == self.realm && matches_any(&self.rules.shared, topic.as_str()))
+    }
+
     /// Returns whether any name of a mesh pattern may belong to the scope.
     pub fn overlaps(&self, realm: &Realm, pattern: &Pattern) -> bool {
         *realm == self.realm

@@ -126,10 +126,11 @@ async fn join_and_record(
 /// Returns whether only the node's scope can receive a message now, because it is not exported or the join has failed.
 fn is_confined_to_site(inner: &Inner, message: &Publish) -> bool {
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    inner.core.scope.as_ref().filter(|_| !inner.discovery.has_arrived()).is_some_and(|member| {
-        member.scope.contains(realm, message.topic.as_str())
-            && (!member.scope.may_leave(realm, &message.topic) || inner.discovery.failure().is_some())
-    })
+    let Some(member) = inner.core.scope.as_ref().filter(|_| !inner.discovery.has_arrived()) else {
+        return false;
+    };
+    !member.scope.may_leave(realm, &message.topic)
+        || (member.scope.serves(realm, &message.topic) && inner.discovery.failure().is_some())
 }
 
 /// Returns whether a message would only be kept in memory for the durable subscriptions, without waiting for their nodes.

@@ -578,11 +578,11 @@ async fn an_acknowledged_request_reaches_the_devices_after_a_restart_without_the
     set_uplink(&lan, false).await;
     let van = settled(world.scoped(&lan, "van")).await;
     let mut lamp = subscriber(&van, clean("lamp"), "#").await;
-    for topic in ["sites.van.home.door", "sites.van.z.lamp"] {
+    for topic in ["sites.van.home.door", "sites.van.z.lamp", "fleet.alarm"] {
         let message = Publish::to(topic.parse().unwrap(), macula::Payload::new("on")).all_or_none();
         let acknowledged =
             promptly(topic, van.node().publish_acknowledged(message, 10 * SECOND)).await.unwrap();
         assert_eq!(acknowledged.unresolved, 0, "{topic}");
     }
-    assert_eq!(received(&mut lamp).await, ["home/door on", "z/lamp on"]);
+    assert_eq!(received(&mut lamp).await, ["home/door on", "z/lamp on", "fleet/alarm on"]);
 }
