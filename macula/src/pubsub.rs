@@ -202,10 +202,15 @@ impl Node {
         if message.is_retained {
             return Ok(self.publish_retained(message).await?.published);
         }
-        // Only an acknowledged message can be withheld from all subscribers.
-        message.context.all_or_none = false;
-        let pubsub = self.inner.core.pubsub.with_context(message.context.take());
-        match self.begin(&pubsub, &mut message) {
+        let mut pubsub = &self.inner.core.pubsub;
+        let with_context;
+        if message.context.affects_plain_messages() {
+            // Only an acknowledged message can be withheld from all subscribers.
+            message.context.all_or_none = false;
+            with_context = pubsub.with_context(message.context.take());
+            pubsub = &with_context;
+        }
+        match self.begin(pubsub, &mut message) {
             Ok(Sending::Done(published)) => Ok(published),
             sending => Ok(sending?.end().await?),
         }

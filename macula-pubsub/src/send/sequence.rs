@@ -99,7 +99,8 @@ impl Turn {
         }
     }
 
-    pub(crate) const fn is_in_sequence(&self) -> bool {
+    /// Returns whether the turn is from a [`Sequence`], as opposed to the default one.
+    pub const fn is_in_sequence(&self) -> bool {
         self.0.is_some()
     }
 

@@ -45,6 +45,11 @@ pub(crate) struct CallerContext {
 }
 
 impl CallerContext {
+    /// Returns whether it has an effect on a message that is neither acknowledged nor retained.
+    pub(crate) const fn affects_plain_messages(&self) -> bool {
+        self.turn.is_in_sequence() || self.on_miss.is_some()
+    }
+
     #[inline]
     pub(crate) fn take(&mut self) -> SendContext {
         let mut context = SendContext::new(std::mem::take(&mut self.turn));
