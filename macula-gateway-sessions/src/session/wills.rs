@@ -53,8 +53,8 @@ pub struct Wills {
     registrations: Mutex<Registrations>,
     /// Signalled when a session may have gained or lost its will.
     pub(super) changed: Notify,
-    /// Number of wills that exceed the limits of a [deposit](super::site_wills).
-    undeposited: AtomicUsize,
+    /// Number of wills that exceed the limits of an [upload](super::site_wills).
+    omitted: AtomicUsize,
 }
 
 /// The latest connection that set each retained will, by [`key`]. The older generation is dropped to make room.
@@ -79,17 +79,17 @@ impl Wills {
             retries: Mutex::default(),
             registrations: Mutex::default(),
             changed: Notify::new(),
-            undeposited: AtomicUsize::new(0),
+            omitted: AtomicUsize::new(0),
         }
     }
 
-    pub(super) fn set_undeposited(&self, wills: usize) {
-        self.undeposited.store(wills, Relaxed);
+    pub(super) fn set_omitted(&self, wills: usize) {
+        self.omitted.store(wills, Relaxed);
     }
 
     /// Returns a message and a fix if the server has no room for some of this site's wills.
     pub fn warning(&self) -> Option<(String, String)> {
-        let wills = Some(self.undeposited.load(Relaxed)).filter(|wills| *wills > 0)?;
+        let wills = Some(self.omitted.load(Relaxed)).filter(|wills| *wills > 0)?;
         let message = format!(
             "the server has no room for {wills} of the wills that it should publish if this site fails"
         );

@@ -167,7 +167,7 @@ impl WillUploader {
                 wills.push(exported);
             }
         }
-        self.wills.set_undeposited(omitted);
+        self.wills.set_omitted(omitted);
         let mut current = self.current.lock();
         current.replace_wills(wills);
         current.invalid = invalid;
