@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::codes::refusal_of;
+use super::codes::{ABANDONED, refusal_of};
 use super::path::{RelaySearch, is_virtual};
 use super::tls::{SERVER_NAME, Verdict};
 use super::transport::Inner;
@@ -34,6 +34,10 @@ const RELAY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before tunnels are tried, unless UDP is known to be blocked.
 const TUNNEL_DELAY: Duration = Duration::from_secs(2);
+
+/// Bounds of the time for which a tunnel that ends an outage waits for a handshake over UDP.
+const UDP_RETRY_TIMEOUT_MIN: Duration = Duration::from_millis(300);
+const UDP_RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of addresses to which one dial opens a tunnel.
 const TUNNELS_MAX: usize = 3;
@@ -197,6 +201,10 @@ impl Attempt {
         let error = tokio::select! {
             handshaken = self.clone().at(virtual_addr) => match handshaken {
                 Ok((connection, _)) => {
+                    if late > 0 && let Some(direct) = self.retry_udp(addr, connection.rtt()).await {
+                        connection.close(ABANDONED.into(), b"");
+                        return Some(Ok((direct, addr)));
+                    }
                     pump.0 = None;
                     return Some(Ok((connection, addr)));
                 }
@@ -211,6 +219,19 @@ impl Attempt {
         error.map(Err)
     }
 
+    /// Tries UDP once more when a tunnel has reached `addr` after the outage of a direct uplink.
+    ///
+    /// TCP retries more often than this node probes, so it usually notices the end of an outage first. A backlog would
+    /// then fill the tunnel, delay the move to a direct path, and be sent partly twice.
+    async fn retry_udp(&self, addr: SocketAddr, rtt: Duration) -> Option<Connection> {
+        if !self.inner.paths.has_lost_direct_uplink() {
+            return None;
+        }
+        let limit = (3 * rtt).clamp(UDP_RETRY_TIMEOUT_MIN, UDP_RETRY_TIMEOUT_MAX);
+        let (connection, _) = timeout(limit, self.handshake(addr)).await.ok()?.ok()?;
+        Some(connection)
+    }
+
     /// Returns the first connection to one of `addrs` whose TLS handshake succeeds.
     ///
     /// Each attempt starts when the previous one fails or after `dial_stagger`. The remaining attempts are
@@ -223,16 +244,21 @@ impl Attempt {
         })
     }
 
-    /// Runs a TLS handshake with the real or virtual address `to`.
+    /// Runs a TLS handshake with the real or virtual address `to`, once the limits of any outage allow it.
     pub(crate) async fn at(self, to: SocketAddr) -> Handshaken {
-        let Self { inner, expected, alpn, .. } = &self;
-        let addr = inner.paths.next_hop(to);
-        if !is_virtual(to) && !inner.paths.can_send_to(to) {
-            return Err(TransportError::Family { addr, listen: inner.paths.bound });
-        }
+        let paths = &self.inner.paths;
         if !is_virtual(to) {
-            inner.paths.wait_until_dialable(to, *expected).await;
+            if !paths.can_send_to(to) {
+                return Err(TransportError::Family { addr: paths.next_hop(to), listen: paths.bound });
+            }
+            paths.wait_until_dialable(to, self.expected).await;
         }
+        self.handshake(to).await
+    }
+
+    async fn handshake(&self, to: SocketAddr) -> Handshaken {
+        let Self { inner, expected, alpn, .. } = self;
+        let addr = inner.paths.next_hop(to);
         let verdict = Arc::new(Mutex::new(None));
         let begun = Instant::now();
         let failed =

@@ -288,6 +288,12 @@ impl Paths {
         }
     }
 
+    /// Returns whether the uplink is down, and needed no tunnel when it last worked.
+    pub(crate) fn has_lost_direct_uplink(&self) -> bool {
+        let outage = self.outage.lock();
+        outage.since.is_some() && !outage.uplink.is_empty() && !outage.was_tunnelled
+    }
+
     /// Returns whether a tunnel to `addr` may be opened now, and counts it if so.
     pub(crate) fn may_tunnel(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
         self.is_always_dialable(addr, expected)

@@ -479,6 +479,29 @@ async fn direct_connection_moves_to_a_tunnel_when_udp_becomes_blocked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn tunnel_that_ends_an_outage_is_used_only_if_udp_stays_blocked() {
+    for expected in [PathKind::Direct, PathKind::Tunnelled] {
+        let (mut internet, relays) = Internet::with_relays(1).await;
+        let home = internet.join(Home, &relays[0]).await;
+        let listeners = std::mem::take(&mut *internet.tcp.0.lock());
+        home.site.change_router(|router| router.blocks = |_| true);
+        home.transport.hang_up(&relays[0].id());
+        sleep(Duration::from_secs(200)).await;
+
+        // The outage ends just before the tunnel is opened, and between two probes.
+        let attempt = crate::quic::attempt::Attempt::new(&home.transport.inner, Some(relays[0].id()));
+        let dial = tokio::spawn(attempt.any_path(vec![relays[0].addr()], None));
+        sleep(Duration::from_millis(1_990)).await;
+        *internet.tcp.0.lock() = listeners;
+        if expected == PathKind::Direct {
+            home.site.change_router(|router| router.blocks = |_| false);
+        }
+        let (connection, _) = dial.await.unwrap().unwrap();
+        assert_eq!(is_virtual(connection.remote_address()), expected == PathKind::Tunnelled);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn reason_does_not_stay_pending_when_attempts_are_forgotten() {
     let (mut internet, relays, a, b) = pair(1, Symmetric, Symmetric).await;
     let office = internet.join(NoUdp, &relays[0]).await;
