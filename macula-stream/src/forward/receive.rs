@@ -41,6 +41,8 @@ pub(super) struct Receiver<'a> {
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
     rights: Mutex<ReadRights>,
+    /// The tally that was logged with the latest entries, if this node has published to the subscription in this run.
+    tally: Mutex<Option<Tally>>,
 }
 
 /// The outcome of checking a received entry.
@@ -134,6 +136,7 @@ impl<'a> Receiver<'a> {
             attached: None,
             patterns: Mutex::default(),
             rights: Mutex::default(),
+            tally: Mutex::default(),
         };
         receiver.update_patterns();
         (receiver.is_subscription_allowed() && receiver.may_publish_any()).then_some(receiver)
@@ -180,7 +183,7 @@ impl<'a> Receiver<'a> {
         let mut last_tally = None;
         while batches.changed().await.is_ok() {
             let count = *batches.borrow_and_update();
-            let tally = self.tally();
+            let tally = *self.tally.lock();
             let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
             // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
             self.shared.store.sync().await?;
@@ -189,10 +192,13 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Returns the tally of this run, if this node has published to the subscription.
-    fn tally(&self) -> Option<Tally> {
-        let ledger = self.shared.store.ledger();
-        Some(ledger.reader(self.reader)?.tally(ledger.run())).filter(|tally| tally.messages > 0)
+    /// Logs the tally that the publisher is about to get. Release 0.3.0 preserves such a record, but does not count the
+    /// entries, which the next upgrade would then take for lost.
+    fn log_tally(&self, ledger: &mut Ledger) {
+        let Some(tally) = ledger.reader(self.reader).map(|reader| reader.tally(ledger.run())) else { return };
+        if tally.messages > 0 && self.tally.lock().replace(tally) != Some(tally) {
+            ledger.receive(self.reader, tally.to_origin(), 0, Bytes::new(), None, self.shared.clock.unix());
+        }
     }
 
     /// Reports a gap if a tally that the publisher has kept shows that this node has lost its own messages.
@@ -286,7 +292,7 @@ impl<'a> Receiver<'a> {
             if self.adoption_version() != invited || !self.store_entries(entries)? {
                 return Ok(());
             }
-            let tally = self.tally();
+            let tally = *self.tally.lock();
             let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
             self.shared.store.sync().await?;
             // The publisher must learn of a session's move before it releases an entry.
@@ -405,6 +411,7 @@ impl<'a> Receiver<'a> {
             // The gap is reported only once, so its count has to reach the disk with the batch.
             ledger.save_losses(self.shared.clock.unix());
         }
+        self.log_tally(&mut ledger);
         drop(ledger);
         store.wake_writer();
         Ok(true)

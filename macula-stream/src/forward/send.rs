@@ -191,11 +191,6 @@ impl<T: Transport> Forwarder<T> {
         let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
         route.recipient =
             Recipient::Peer(self.shared.message_clock.compare(route.node, unix_ms, opened.elapsed()));
-        let can_attach = self.shared.attached.incoming.lock().is_some();
-        // A receiver that has gone back to release 0.3.0 forgets its tallies, which its next upgrade would take for a loss.
-        if id == 0 && can_attach && route.open.predecessor == 0 {
-            self.shared.store.ledger().forget_tally(self.reader);
-        }
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
         *is_reopened = !*is_reopened && route.opened_at.elapsed() > OPENING_DELAY_MAX;
@@ -206,7 +201,7 @@ impl<T: Transport> Forwarder<T> {
         let Route { node, recipient, opened_at, .. } = *route;
         let stream =
             OutgoingStream { id, reader: self.reader, recipient, opened_at, reserved: VecDeque::new() };
-        let attaches = id != 0 && can_attach;
+        let attaches = id != 0 && self.shared.attached.incoming.lock().is_some();
         let registration = attaches.then(|| self.shared.attached.open_outgoing(node, stream));
         let window = Mutex::default();
         let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);

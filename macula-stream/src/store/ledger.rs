@@ -457,12 +457,6 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn forget_tally(&mut self, id: ReaderId) {
-        if let Some(reader) = self.state.readers.get_mut(&id) {
-            reader.progress.tally = None;
-        }
-    }
-
     /// Removes the entries up to `offset` from a reader's queue, and returns the number of messages removed.
     /// `next_stored_at` is the timestamp of the following entry, or a lower bound on it.
     pub(crate) fn advance(&mut self, id: ReaderId, offset: Offset, next_stored_at: u64) -> u64 {
