@@ -18,7 +18,7 @@ pub const TRIAL_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// An empty file, with which the operator postpones the confirmation.
 pub const HOLD_FILE: &str = "upgrade.hold";
 
-/// An empty file, which exists from a release's first start until the end of its trial.
+/// An empty file, which exists from a release's first start, or a start under a hold, until the upgrade is confirmed.
 pub(super) const TRIAL_FILE: &str = "upgrade.trial";
 
 const RELEASE_FILE: &str = "release";
@@ -47,10 +47,15 @@ pub fn is_on_trial(directory: &Path) -> bool {
 
 /// Records that this release runs in a locked directory, and begins a trial if another one has run there last.
 ///
+/// A [hold](is_held) begins one too. It may prepare a downgrade to a release that does not record itself.
+///
 /// # Errors
 /// Fails if a file cannot be written. The next start then tries again.
 pub fn record_start(directory: &Path) -> io::Result<()> {
     if read_release(directory).is_some_and(|(version, _)| version == VERSION) {
+        if is_held(directory) && !is_on_trial(directory) {
+            replace_own(&directory.join(TRIAL_FILE), &[])?;
+        }
         return Ok(());
     }
     // Releases before 0.4.0 do not record themselves. The key is no evidence, because enrolment creates it too.

@@ -20,10 +20,13 @@ pub(crate) fn record_start(directory: &Path) {
     }
 }
 
-/// Ends the trial after its period, and then waits for the end of any hold.
+/// Ends the trial once its period and any hold are over.
 pub(crate) async fn confirm(directory: &Path) {
     if upgrade::is_on_trial(directory) {
         sleep(upgrade::TRIAL_PERIOD).await;
+        while upgrade::is_held(directory) {
+            sleep(HOLD_INTERVAL).await;
+        }
         if let Err(error) = upgrade::end_trial(directory) {
             tracing::warn!(%error, "could not confirm the upgrade");
         }
@@ -56,7 +59,22 @@ mod tests {
         assert_eq!([run(directory, 99).await, run(directory, 99).await], [false, false]);
         fs::write(directory.join(upgrade::HOLD_FILE), "").unwrap();
         assert!(!run(directory, 200).await);
-        fs::remove_file(directory.join(upgrade::HOLD_FILE)).unwrap();
+        let release = async {
+            sleep(2 * upgrade::TRIAL_PERIOD).await;
+            fs::remove_file(directory.join(upgrade::HOLD_FILE)).unwrap();
+        };
+        assert!(tokio::join!(run(directory, 210), release).0);
         assert!(run(directory, 1).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upgrade_after_a_downgrade_has_a_trial_of_its_own() {
+        let temp = tempfile::tempdir().unwrap();
+        let directory = temp.path();
+        assert!(run(directory, 1).await);
+        fs::write(directory.join(upgrade::HOLD_FILE), "").unwrap();
+        assert!(!run(directory, 200).await);
+        fs::remove_file(directory.join(upgrade::HOLD_FILE)).unwrap();
+        assert_eq!([run(directory, 99).await, run(directory, 101).await], [false, true]);
     }
 }
