@@ -1,4 +1,4 @@
-//! Clocks, free memory, and the names and modes of files in backups, which differ between operating systems.
+//! Clocks, free memory, and the names and modes of files, which differ between operating systems.
 
 use macula_proto::{SystemClock, Timestamp};
 
@@ -41,6 +41,21 @@ pub(crate) fn available_memory_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/meminfo").ok()?;
     let kibibytes = text.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1)?;
     kibibytes.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+/// Returns whether every user can reach and read a file.
+#[cfg(unix)]
+pub(crate) fn is_world_readable(file: &std::path::Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    let allows = |path: &std::path::Path, bit: u32| path.metadata().is_ok_and(|it| it.mode() & bit != 0);
+    file.canonicalize()
+        .is_ok_and(|file| allows(&file, 0o004) && file.ancestors().skip(1).all(|it| allows(it, 0o001)))
+}
+
+/// Returns `false`, since access control lists are not examined.
+#[cfg(windows)]
+pub(crate) const fn is_world_readable(_: &std::path::Path) -> bool {
+    false
 }
 
 #[cfg(all(feature = "backup", unix))]
@@ -93,4 +108,24 @@ pub(crate) mod archive {
     }
 
     pub(crate) const fn set_mode(_: &File, _mode: u32) {}
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_private_through_its_own_mode_or_that_of_a_directory() {
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
+        let file = directory.path().join("macula.toml");
+        fs::write(&file, "").unwrap();
+        for (outer, inner, expected) in [(0o755, 0o644, true), (0o755, 0o640, false), (0o700, 0o644, false)] {
+            fs::set_permissions(directory.path(), Permissions::from_mode(outer)).unwrap();
+            fs::set_permissions(&file, Permissions::from_mode(inner)).unwrap();
+            assert_eq!(is_world_readable(&file), expected, "{outer:o} {inner:o}");
+        }
+    }
 }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use macula_config::credentials;
+use macula_config::{Origin, credentials};
 use macula_discovery::{Resolver, Seed};
 use macula_proto::Contact;
 use macula_proto::erase::boxed;
@@ -50,6 +50,9 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
     let Some(data) = data else {
         return if ticket.is_some() { Err(MeshError::NoDirectory.into()) } else { Ok(()) };
     };
+    if ticket.is_some() {
+        warn_if_ticket_is_exposed(config);
+    }
     let files = MeshFiles::of(data.path());
     files.repair();
     let credentials = credentials::files(config, None);
@@ -94,6 +97,17 @@ pub(crate) async fn enter(config: &Config, data: Option<&DataDir>) -> Result<(),
             Ok(())
         }
         outcome => Ok(outcome.map(|()| first_seeds::save(&files, ticket))?),
+    }
+}
+
+fn warn_if_ticket_is_exposed(config: &Config) {
+    if let Ok(Origin::File { path, .. }) = config.entry("bootstrap.ticket").map(|entry| entry.origin)
+        && crate::sys::is_world_readable(&path)
+    {
+        tracing::warn!(
+            path = %path.display(),
+            "all users can read the ticket in this file; give the file the node's group and the mode 640"
+        );
     }
 }
 
