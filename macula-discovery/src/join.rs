@@ -287,6 +287,12 @@ impl<M: Mesh> Joiner<M> {
         let _ = self.shared.progress.subscribe().wait_for(|progress| progress.is_settled).await;
     }
 
+    /// Like [`settled`](Self::settled), but also completes when there is a [`failure`](Self::failure).
+    pub async fn settled_or_failed(&self) {
+        let mut progress = self.shared.progress.subscribe();
+        let _ = progress.wait_for(|progress| progress.is_settled || progress.failure.is_some()).await;
+    }
+
     /// Returns whether [`settled`](Self::settled) would complete immediately.
     pub fn is_settled(&self) -> bool {
         self.shared.progress.borrow().is_settled

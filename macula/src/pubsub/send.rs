@@ -107,11 +107,7 @@ async fn join_and_record(
     } else if recorded.is_some() || has_groups() {
         inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
     } else if let Some(within) = within.filter(|_| !message.is_retained) {
-        if is_confined_to_site(inner, message) {
-            inner.discovery.site_found_by(OFFLINE_AFTER).await;
-        } else {
-            inner.discovery.arrived_within(within).await?;
-        }
+        wait_for_subscribers(inner, message, within).await?;
     } else {
         wait_for_join(inner).await?;
     }
@@ -123,14 +119,20 @@ async fn join_and_record(
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
 }
 
-/// Returns whether only the node's scope can receive a message now, because it is not exported or the join has failed.
-fn is_confined_to_site(inner: &Inner, message: &Publish) -> bool {
+/// Waits until the node can find the live subscribers of a message. A site that has failed to join serves its own.
+async fn wait_for_subscribers(inner: &Inner, message: &Publish, within: Duration) -> Result<(), Error> {
+    if inner.discovery.has_arrived() {
+        return Ok(());
+    }
     let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let Some(member) = inner.core.scope.as_ref().filter(|_| !inner.discovery.has_arrived()) else {
-        return false;
+    let Some(member) = inner.core.scope.as_ref().filter(|it| it.scope.serves(realm, &message.topic)) else {
+        return inner.discovery.arrived_within(within).await.map(drop);
     };
-    !member.scope.may_leave(realm, &message.topic)
-        || (member.scope.serves(realm, &message.topic) && inner.discovery.failure().is_some())
+    if member.scope.may_leave(realm, &message.topic) {
+        inner.discovery.tried_within(within).await?;
+    }
+    inner.discovery.site_found_by(OFFLINE_AFTER).await;
+    Ok(())
 }
 
 /// Returns whether a message would only be kept in memory for the durable subscriptions, without waiting for their nodes.

@@ -586,3 +586,16 @@ async fn an_acknowledged_request_reaches_the_devices_after_a_restart_without_the
     }
     assert_eq!(received(&mut lamp).await, ["home/door on", "z/lamp on", "fleet/alarm on"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_acknowledged_request_waits_only_until_the_first_join_has_failed() {
+    let (world, _server) = World::start().await;
+    let lan = world.lan(1);
+    stop(settled(world.scoped(&lan, "van")).await, &lan).await;
+    set_uplink(&lan, false).await;
+    let van = start(world.scoped(&lan, "van")).await;
+    let mut lamp = subscriber(&van, clean("lamp"), "z/#").await;
+    let message = Publish::new("sites.van.z.lamp", "on").unwrap();
+    van.node().publish_acknowledged(message, 10 * SECOND).await.unwrap();
+    assert_eq!(received(&mut lamp).await, ["z/lamp on"]);
+}

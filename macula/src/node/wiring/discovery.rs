@@ -197,6 +197,12 @@ impl Discovery {
         }
     }
 
+    /// Like [`arrived_within`](Self::arrived_within), but also succeeds once an attempt to join has failed.
+    pub(crate) async fn tried_within(&self, timeout: Duration) -> Result<(), Error> {
+        let tried = tokio::time::timeout(timeout, boxed(self.joiner.settled_or_failed())).await;
+        tried.map_err(|_| Error::NotJoined { waited: timeout, cause: None })
+    }
+
     /// Like [`arrived`](Self::arrived), but gives up silently after `timeout`.
     pub(crate) async fn arrived_or_timeout(&self, timeout: Duration) {
         let _ = tokio::time::timeout(timeout, self.arrived()).await;
