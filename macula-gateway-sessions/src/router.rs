@@ -51,6 +51,7 @@ use macula_gateway_clients::namespace::Namespace;
 use self::audience::Audiences;
 use self::cursors::Cursors;
 use self::groups::{Groups, Membership};
+pub(crate) use self::known_values::STORE_LAG;
 use self::known_values::{KnownValues, Subscribers};
 use self::retained::LookUps;
 use self::similar::SimilarPatterns;

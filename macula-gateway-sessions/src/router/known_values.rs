@@ -40,6 +40,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Maximum time for which a backlog postpones a refresh. In a busy mesh, durable messages never stop arriving.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// Ages of a routed message at which a different stored value is taken to be lagging. Before, it may just have been read earlier.
+pub(crate) const STORE_LAG: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(60);
+
 /// The retained messages that this gateway has routed, and the versions that it has read from the store.
 pub(crate) struct KnownValues {
     /// Whether the node has met another one. Until then, payloads are not hashed.
@@ -314,9 +317,7 @@ impl KnownValues {
         }
         if since_lookup.is_none() {
             // A message that arrives during a lookup follows its result, or replaces it.
-            let index = self.slow_lookups.binary_search_by_key(&looked_up_at, |lookup| lookup.end);
-            let is_during_lookup =
-                index.ok().zip(last).is_some_and(|(at, last)| self.slow_lookups[at].contains(&last.at));
+            let is_during_lookup = last.is_some_and(|last| self.lookup(looked_up_at).contains(&last.at));
             return is_lookup_stale && !(was_routed && is_during_lookup);
         }
         !was_routed
@@ -333,6 +334,30 @@ impl KnownValues {
                 .and_then(|state| state.stored)
                 .is_some_and(|stored| stored.seen_at.elapsed() >= SETTLE_TIME)
             && !self.awaits_backlog()
+    }
+
+    /// Returns whether a lookup began after the live message of `value`, and ended before the store had that value.
+    pub(super) fn was_in_transit(&self, value: &Message, is_durable: bool, looked_up_at: Instant) -> bool {
+        let Some(state) = self.topics.get(&self.hasher.hash_one(&value.topic)) else { return false };
+        let Some((routed_at, payload)) = state.live_payload() else { return false };
+        routed_at < self.lookup(looked_up_at).start
+            && (!is_durable || state.durable.is_none_or(|last| last.at == routed_at))
+            && self.has_changed_since(&value.topic, looked_up_at)
+            && self.payload_hash(value) == Some(payload)
+    }
+
+    /// Returns whether the stored `value` has yet to be replaced by that of a recent live message.
+    pub(super) fn is_lagging(&self, value: &Message) -> bool {
+        let last = self.topics.get(&self.hasher.hash_one(&value.topic)).and_then(TopicState::live_payload);
+        last.is_some_and(|(routed_at, payload)| {
+            STORE_LAG.contains(&routed_at.elapsed()) && self.payload_hash(value) != Some(payload)
+        })
+    }
+
+    /// Returns the period of the lookup that has ended at `end`. It is empty unless the lookup has overlapped other events.
+    fn lookup(&self, end: Instant) -> Range<Instant> {
+        let index = self.slow_lookups.binary_search_by_key(&end, |lookup| lookup.end);
+        index.map_or(end..end, |at| self.slow_lookups[at].clone())
     }
 
     fn awaits_backlog(&self) -> bool {
@@ -366,6 +391,12 @@ impl KnownValues {
 }
 
 impl TopicState {
+    /// Returns the time of the last live message, and the hash of its payload.
+    fn live_payload(&self) -> Option<(Instant, u64)> {
+        let last = self.live?;
+        Some((last.at, last.value?.payload?))
+    }
+
     fn observe(&mut self, mut version: StoredVersion) -> bool {
         if let Some(known) = self.stored.filter(|known| known.timestamp >= version.timestamp) {
             return known.timestamp == version.timestamp;
@@ -388,5 +419,54 @@ impl TopicState {
         }
         self.stored = Some(version);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::pubsub::SubscribeOptions;
+    use macula::{Node, Publish};
+    use tokio::time::{advance, pause};
+
+    use super::*;
+
+    async fn store(node: &Node, payload: &'static str) -> RetainedLookup {
+        node.publish_retained(Publish::new("valve", payload).unwrap()).await.unwrap();
+        let mut found = RetainedLookup::default();
+        let subscribing = node.subscribe_with_retained(node.realm(), "valve", SubscribeOptions::default());
+        found.values.extend(subscribing.await.unwrap().recv().await);
+        found
+    }
+
+    fn look_up(known: &mut KnownValues, found: &RetainedLookup) -> Instant {
+        let began_at = known.now();
+        known.looked_up(found, began_at)
+    }
+
+    #[tokio::test]
+    async fn only_a_lookup_between_a_message_and_its_value_is_corrected() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let old = store(&node, "closed").await;
+        let new = store(&node, "open").await;
+        node.shutdown().await;
+        pause();
+        let value = &new.values[0];
+        let mut known = KnownValues::new();
+        known.peer_returned();
+
+        let before = look_up(&mut known, &old);
+        known.delivered(&value.topic, Some(value), Subscribers::Live);
+        let between = look_up(&mut known, &old);
+        advance(2 * STORE_LAG.start).await;
+        assert!(known.is_lagging(&old.values[0]) && !known.is_lagging(value));
+        assert!(!known.was_in_transit(&old.values[0], false, between));
+
+        let after = look_up(&mut known, &new);
+        for (is_durable, subscribers) in [(true, Subscribers::Durable), (false, Subscribers::Live)] {
+            let corrected = [before, between, after].map(|at| known.was_in_transit(value, is_durable, at));
+            assert_eq!(corrected, [false, true, false]);
+            known.delivered(&value.topic, Some(value), subscribers);
+            assert!(!known.was_in_transit(value, is_durable, between));
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Sends connected MQTT clients the retained values and clearing messages that they missed during an outage.
 //!
 //! They are sent as live messages: MQTT reserves the retain flag for new subscriptions, and clients may ignore it
-//! otherwise. The exception is a value that a persistent subscription's lookup has missed. Its message may still be in a
-//! backlog, and must not seem to have been published twice.
+//! otherwise. The exception is a value that a subscription's lookup has missed. Its message may have arrived earlier
+//! or still be in a backlog, and must not seem to have been published twice.
 //!
 //! When any member returns, the gateway compares the stored values and tombstones with those that its
 //! subscribers have. It reads the store instead of observing repairs, because it may not be a replica.
@@ -36,25 +36,36 @@ struct Lacking {
     lookup: Vec<Recipient>,
 }
 
+/// The outcome of a refresh.
+pub(crate) struct Refreshed {
+    /// Whether neither a failed lookup nor a backlog can have hidden a difference.
+    is_complete: bool,
+    /// The patterns for which the store has yet to catch up with the routed messages.
+    pub(crate) lagging: BTreeSet<Pattern>,
+}
+
 impl Router {
     /// Compares the store with the subscribers' values, and sends the differences. Returns `false` if a failed lookup
     /// or a backlog may have hidden some.
     pub(crate) async fn refresh(&self) -> bool {
         let patterns: Vec<Pattern> = self.interests.lock().keys().cloned().collect();
-        self.refresh_patterns(patterns, None).await
+        self.refresh_patterns(patterns, None).await.is_complete
     }
 
-    /// Returns the patterns of the subscriptions that have looked up their values since the last call.
-    pub(crate) fn take_looked_up(&self) -> Vec<Pattern> {
-        let recent = std::mem::take(&mut *self.look_ups.recent.lock());
+    /// Returns the patterns of the subscriptions that have looked up their values since the last call, and those of
+    /// `earlier` that are still in use.
+    pub(crate) fn take_looked_up(&self, earlier: &mut BTreeSet<Pattern>) -> Vec<Pattern> {
+        let mut recent = std::mem::take(&mut *self.look_ups.recent.lock());
+        recent.append(earlier);
         let interests = self.interests.lock();
         recent.into_iter().filter(|pattern| interests.contains_key(pattern)).collect()
     }
 
     /// Like [`refresh`](Self::refresh), for some patterns, and the subscribers whose lookups have ended `since` a time.
-    pub(crate) async fn refresh_patterns(&self, patterns: Vec<Pattern>, since: Option<Instant>) -> bool {
+    pub(crate) async fn refresh_patterns(&self, patterns: Vec<Pattern>, since: Option<Instant>) -> Refreshed {
         let mut is_complete = !self.known_values.lock().is_receiving_backlog();
         let mut stale = BTreeSet::new();
+        let mut lagging = BTreeSet::new();
         for pattern in patterns {
             let entries = self.read_entries(pattern.as_str()).await;
             is_complete &= entries.is_complete;
@@ -68,6 +79,9 @@ impl Router {
                 if !lacking.message.is_empty() || !lacking.lookup.is_empty() {
                     stale.insert(topic);
                 }
+                if value.is_some_and(|value| self.known_values.lock().is_lagging(&value)) {
+                    lagging.insert(pattern.clone());
+                }
                 consume_budget().await;
             }
         }
@@ -76,7 +90,7 @@ impl Router {
         stream::iter(stale)
             .for_each_concurrent(READS_MAX, |topic| self.refresh_topic(topic, compared_at, since))
             .await;
-        is_complete
+        Refreshed { is_complete, lagging }
     }
 
     /// Reads and records the stored versions. Omits those that are older than the result of an earlier lookup.
@@ -141,12 +155,13 @@ impl Router {
             let looked_up_at = recipient.session.last_lookup(&patterns).filter(|at| Some(*at) >= since);
             let Some(looked_up_at) = looked_up_at else { continue };
             let is_durable = recipient.is_durable();
+            let was_missed = |value: &Message| {
+                known_values.was_in_transit(value, is_durable, looked_up_at)
+                    || (is_scoped && is_durable && known_values.was_missed(value, looked_up_at))
+            };
             let list = if known_values.is_lacking(topic, value, is_durable, looked_up_at) {
                 &mut lacking.message
-            } else if is_scoped
-                && is_durable
-                && value.is_some_and(|it| known_values.was_missed(it, looked_up_at))
-            {
+            } else if value.is_some_and(was_missed) {
                 &mut lacking.lookup
             } else {
                 continue;

@@ -22,6 +22,7 @@ use super::Session;
 use super::host::Host;
 use super::inbox::Inbox;
 use super::state::SessionState;
+use crate::router::STORE_LAG;
 
 /// Interval between checks of the members and subscriptions, and the first delay between refreshes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -50,16 +51,23 @@ impl Host {
     /// Sends new subscribers the values that were crossing the boundary of a scope during their lookups.
     async fn refresh_new_subscriptions(&self) {
         let mut taken_at = Instant::now();
+        let mut since = taken_at;
+        let mut lagging = BTreeSet::new();
         loop {
-            let since = std::mem::replace(&mut taken_at, Instant::now());
-            let patterns = self.router().take_looked_up();
+            // The same subscribers are checked again until the store has caught up.
+            if lagging.is_empty() || since.elapsed() > STORE_LAG.end {
+                lagging.clear();
+                since = taken_at;
+            }
+            taken_at = Instant::now();
+            let patterns = self.router().take_looked_up(&mut lagging);
             sleep(POLL_INTERVAL).await;
             let members = self.node().members();
             if !patterns.is_empty()
                 && members.len() > 1
                 && members.iter().any(|it| it.tags.contains_key(SCOPE_TAG))
             {
-                self.router().refresh_patterns(patterns, Some(since)).await;
+                lagging = self.router().refresh_patterns(patterns, Some(since)).await.lagging;
             }
         }
     }
