@@ -203,6 +203,8 @@ async fn a_new_board_collects_for_the_old_one_s_clients_until_the_expiry() {
     let mut sessions = new.attach_proxy(&realm).unwrap();
     sleep(Duration::from_mins(61)).await;
     new.claim_for_proxy(&realm, &patterns[..1], true);
+    // A claim also copies the messages that arrive meanwhile, which a gateway detects as duplicates.
+    new.claims_granted().await;
     for pattern in &patterns {
         publish(&server, pattern.as_str(), pattern.as_str()).await.unwrap();
         assert_eq!(next(&mut sessions).await, pattern.as_str());
