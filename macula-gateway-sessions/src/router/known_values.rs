@@ -40,7 +40,9 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Maximum time for which a backlog postpones a refresh. In a busy mesh, durable messages never stop arriving.
 const BACKLOG_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Ages of a routed message at which a different stored value is taken to be lagging. Before, it may just have been read earlier.
+/// Period after a live message in which a different stored value means that the store is lagging.
+///
+/// The lower bound excludes messages that arrive while the store is being read.
 pub(crate) const STORE_LAG: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(60);
 
 /// The retained messages that this gateway has routed, and the versions that it has read from the store.
