@@ -75,6 +75,8 @@ struct TopicState {
     live: Option<Delivered>,
     /// The last message for the subscribers that the durable subscription serves.
     durable: Option<Delivered>,
+    /// Hash of the payload that another publisher or the store has last overwritten for those subscribers.
+    overwritten: Option<u64>,
 }
 
 /// The newest version that any lookup has returned.
@@ -220,6 +222,11 @@ impl KnownValues {
             state.live = delivered;
         }
         if subscribers != Subscribers::Live {
+            if let Some(last) = state.durable
+                && (last.publisher != publisher || path == DeliveryPath::Correction)
+            {
+                state.overwritten = last.value.and_then(|it| it.payload);
+            }
             state.durable = delivered;
         }
     }
@@ -325,6 +332,16 @@ impl KnownValues {
         !was_routed
     }
 
+    /// Returns whether a stored `value` may have overtaken its message, which the durable subscription has yet to bring.
+    pub(super) fn may_precede_backlog(&self, value: &Message) -> bool {
+        let Some(state) = self.topics.get(&self.hasher.hash_one(&value.topic)) else { return false };
+        let Some(last) = state.durable else { return false };
+        let routed = [last.value.and_then(|it| it.payload), state.overwritten];
+        qos_header(&value.headers) > Some(QoS::AtMostOnce)
+            && self.has_changed_since(&value.topic, last.at)
+            && self.payload_hash(value).is_none_or(|hash| !routed.contains(&Some(hash)))
+    }
+
     /// Returns whether an incomplete lookup has missed a value, and no backlog has brought it. None does
     /// if the value is older than the subscription.
     pub(super) fn was_missed(&self, value: &Message, looked_up_at: Instant) -> bool {
@@ -428,12 +445,14 @@ impl TopicState {
 mod tests {
     use macula::pubsub::SubscribeOptions;
     use macula::{Node, Publish};
+    use macula_gateway_clients::message::QOS_HEADER;
     use tokio::time::{advance, pause};
 
     use super::*;
 
     async fn store(node: &Node, payload: &'static str) -> RetainedLookup {
-        node.publish_retained(Publish::new("valve", payload).unwrap()).await.unwrap();
+        let message = Publish::new("valve", payload).unwrap().header(QOS_HEADER, "1");
+        node.publish_retained(message).await.unwrap();
         let mut found = RetainedLookup::default();
         let subscribing = node.subscribe_with_retained(node.realm(), "valve", SubscribeOptions::default());
         found.values.extend(subscribing.await.unwrap().recv().await);
@@ -469,6 +488,36 @@ mod tests {
             assert_eq!(corrected, [false, true, false]);
             known.delivered(&value.topic, Some(value), subscribers);
             assert!(!known.was_in_transit(value, is_durable, between));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_value_may_precede_its_backlog_unless_its_message_was_overwritten() {
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let mut from_old_board = store(&node, "closed").await.values.remove(0);
+        node.shutdown().await;
+        let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+        let found = store(&node, "open").await;
+        node.shutdown().await;
+        pause();
+        let value = &found.values[0];
+        let mut from_new_board = value.clone();
+        from_new_board.is_retained = false;
+        from_old_board.is_retained = false;
+
+        for (backlogs, expected) in
+            [(vec![&from_old_board], true), (vec![&from_new_board, &from_old_board], false)]
+        {
+            let mut known = KnownValues::new();
+            known.peer_returned();
+            let subscribed_at = known.now();
+            for message in backlogs {
+                known.delivered(&value.topic, Some(message), Subscribers::Durable);
+            }
+            advance(2 * SETTLE_TIME).await;
+            look_up(&mut known, &found);
+            assert!(known.is_lacking(&value.topic, Some(value), true, subscribed_at));
+            assert_eq!(known.may_precede_backlog(value), expected);
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Sends connected MQTT clients the retained values and clearing messages that they missed during an outage.
 //!
 //! They are sent as live messages: MQTT reserves the retain flag for new subscriptions, and clients may ignore it
-//! otherwise. The exception is a value that a subscription's lookup has missed. Its message may have arrived earlier
-//! or still be in a backlog, and must not seem to have been published twice.
+//! otherwise. The exception is a value whose message may have arrived before the subscription or still be in a backlog.
+//! It must not seem to have been published twice.
 //!
 //! When any member returns, the gateway compares the stored values and tombstones with those that its
 //! subscribers have. It reads the store instead of observing repairs, because it may not be a replica.
@@ -32,7 +32,7 @@ const READS_MAX: usize = 8;
 struct Lacking {
     /// Those that have missed its message.
     message: Vec<Recipient>,
-    /// Those whose lookups have missed it.
+    /// Those that get it as from a lookup, with the retain flag.
     lookup: Vec<Recipient>,
 }
 
@@ -160,7 +160,8 @@ impl Router {
                     || (is_scoped && is_durable && known_values.was_missed(value, looked_up_at))
             };
             let list = if known_values.is_lacking(topic, value, is_durable, looked_up_at) {
-                &mut lacking.message
+                let may_follow = is_durable && value.is_some_and(|it| known_values.may_precede_backlog(it));
+                if may_follow { &mut lacking.lookup } else { &mut lacking.message }
             } else if value.is_some_and(was_missed) {
                 &mut lacking.lookup
             } else {
