@@ -90,7 +90,9 @@ impl Host {
     /// Offers the messages of `members` until none is taken. The first offer has `count` messages.
     async fn relieve(self: Arc<Self>, group: Group, members: Vec<Arc<Session>>, mut count: usize) {
         for session in members {
+            let offers = session.state.lock().pending.offers.get_or_insert_default().clone();
             loop {
+                let _offering = offers.read().await;
                 let batch = session.state.lock().waiting_for(&group, count);
                 if batch.is_empty() {
                     break;
@@ -208,6 +210,14 @@ impl Session {
     pub(crate) fn is_connected(&self) -> bool {
         self.state.lock().presence.is_connected()
     }
+
+    /// Waits for the outcome of the current offers. A message that is also handed to a new owner would arrive twice.
+    pub(super) async fn offers_settled(&self) {
+        let offers = self.state.lock().pending.offers.clone();
+        if let Some(offers) = offers {
+            drop(offers.write().await);
+        }
+    }
 }
 
 impl SessionState {
@@ -253,7 +263,7 @@ impl SessionState {
     /// Removes the messages that other members have taken, and returns their number. A client that has returned in the
     /// meantime keeps them, because they may be in flight.
     fn remove_passed(&mut self, keys: impl Iterator<Item = u64>) -> usize {
-        if !self.is_absent() {
+        if !self.is_absent() && self.ownership.follows().is_none() {
             return 0;
         }
         let removed: Vec<Delivery> = keys.filter_map(|key| self.queue.take_message(key)).collect();

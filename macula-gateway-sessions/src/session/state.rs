@@ -90,6 +90,8 @@ pub(super) struct SessionState {
 #[derive(Default)]
 pub(super) struct Pending {
     pub(super) transfers: Transfers,
+    /// Held for reading while messages are [offered](super::shared) to other members of a group.
+    pub(super) offers: Option<Arc<tokio::sync::RwLock<()>>>,
     /// The first ADOPT directive whose adopted backlogs have all of the session's topics.
     pub(super) first_adoption: u64,
     /// Subscriptions that the policy ended, until the client is notified.
@@ -103,6 +105,7 @@ pub(super) struct Pending {
 impl Empty for Pending {
     const EMPTY: &'static Self = &Self {
         transfers: Transfers::NONE,
+        offers: None,
         first_adoption: 0,
         withdrawn: BTreeMap::new(),
         promised: BTreeMap::new(),

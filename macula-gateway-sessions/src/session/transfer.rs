@@ -439,7 +439,11 @@ impl Sessions {
 
     async fn summary(&self, session: &Session) -> Option<Snapshot> {
         // The receiver would otherwise take later messages from a copy that had no room for the unrouted ones.
-        let _ = timeout(ROUTING_TIMEOUT, self.router().caught_up()).await;
+        let settled = async {
+            self.router().caught_up().await;
+            session.offers_settled().await;
+        };
+        let _ = timeout(ROUTING_TIMEOUT, settled).await;
         let (mut snapshot, mut summary) = {
             let mut state = session.inventoried().await?;
             let mut snapshot = state.snapshot();

@@ -51,6 +51,24 @@ async fn a_message_for_an_unreachable_persistent_member_is_stored_promptly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_message_is_not_both_offered_to_a_member_and_handed_back_with_its_session() {
+    let sites = Sites::new(10_000);
+    let [home, server] = sites.start().await;
+    let mut worker = member(&server, persistent("worker")).await;
+    let mut sensor = start_sensor(&home, &mut worker).await;
+
+    // The home takes the session over, and queues the messages.
+    sites.split(&[&home], &[&server]).await;
+    publish(&mut sensor, 0..3).await;
+    sleep(10 * SECOND).await;
+    sites.mesh.network().heal_all();
+    // On a slow link, an offer is under way when the server reclaims the session.
+    sites.mesh.network().set_faults(Faults { latency: Duration::from_millis(800), ..Faults::default() });
+    expect_unordered(&mut worker, 0..3).await;
+    expect_nothing(&mut worker).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_silent_persistent_member_gets_only_the_stored_copy() {
     let sites = Sites::new(10_000);
     let [home, server] = sites.start().await;
