@@ -211,7 +211,7 @@ impl Session {
         self.state.lock().presence.is_connected()
     }
 
-    /// Waits for the outcome of the current offers. A message that is also handed to a new owner would arrive twice.
+    /// Waits until the offers in progress have completed, and the accepted messages have left the queue.
     pub(super) async fn offers_settled(&self) {
         let offers = self.state.lock().pending.offers.clone();
         if let Some(offers) = offers {

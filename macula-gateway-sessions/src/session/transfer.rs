@@ -438,10 +438,11 @@ impl Sessions {
     }
 
     async fn summary(&self, session: &Session) -> Option<Snapshot> {
-        // The receiver would otherwise take later messages from a copy that had no room for the unrouted ones.
         let settled = async {
-            self.router().caught_up().await;
+            // A message that another member takes must not be transferred as well.
             session.offers_settled().await;
+            // The receiver would otherwise take later messages from a copy that had no room for the unrouted ones.
+            self.router().caught_up().await;
         };
         let _ = timeout(ROUTING_TIMEOUT, settled).await;
         let (mut snapshot, mut summary) = {
