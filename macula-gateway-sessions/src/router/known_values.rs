@@ -75,7 +75,7 @@ struct TopicState {
     live: Option<Delivered>,
     /// The last message for the subscribers that the durable subscription serves.
     durable: Option<Delivered>,
-    /// Hash of the payload that another publisher or the store has last overwritten for those subscribers.
+    /// Payload hash of the last `durable` message that was replaced by another publisher's, or by a correction.
     overwritten: Option<u64>,
 }
 
@@ -233,7 +233,7 @@ impl KnownValues {
 
     /// Returns whether a backlog has just brought a later message than a stored `value`, which the store is about to get too.
     pub(super) fn is_overtaken(&self, value: &Message) -> bool {
-        let last = self.topics.get(&self.hasher.hash_one(&value.topic)).and_then(|state| state.durable);
+        let last = self.state(&value.topic).and_then(|state| state.durable);
         let last = last.filter(|last| last.path == DeliveryPath::Backlog && last.at.elapsed() < SETTLE_TIME);
         last.and_then(|last| last.value).is_some_and(|last| {
             value.published_at < Some(last.time) && last.payload != self.payload_hash(value)
@@ -279,7 +279,7 @@ impl KnownValues {
 
     /// Returns whether the newest version of `topic` was first seen after `time`.
     pub(super) fn has_changed_since(&self, topic: &Name, time: Instant) -> bool {
-        let stored = self.topics.get(&self.hasher.hash_one(topic)).and_then(|state| state.stored);
+        let stored = self.state(topic).and_then(|state| state.stored);
         stored.is_some_and(|stored| stored.seen_at > time)
     }
 
@@ -291,7 +291,7 @@ impl KnownValues {
         is_durable: bool,
         looked_up_at: Instant,
     ) -> bool {
-        let Some(state) = self.topics.get(&self.hasher.hash_one(topic)) else { return false };
+        let Some(state) = self.state(topic) else { return false };
         let last = if is_durable { state.durable } else { state.live };
         if last.is_some_and(|last| last.at.elapsed() < SETTLE_TIME) || is_durable && self.awaits_backlog() {
             return false;
@@ -334,7 +334,7 @@ impl KnownValues {
 
     /// Returns whether a stored `value` may have overtaken its message, which the durable subscription has yet to bring.
     pub(super) fn may_precede_backlog(&self, value: &Message) -> bool {
-        let Some(state) = self.topics.get(&self.hasher.hash_one(&value.topic)) else { return false };
+        let Some(state) = self.state(&value.topic) else { return false };
         let Some(last) = state.durable else { return false };
         let routed = [last.value.and_then(|it| it.payload), state.overwritten];
         qos_header(&value.headers) > Some(QoS::AtMostOnce)
@@ -345,7 +345,7 @@ impl KnownValues {
     /// Returns whether an incomplete lookup has missed a value, and no backlog has brought it. None does
     /// if the value is older than the subscription.
     pub(super) fn was_missed(&self, value: &Message, looked_up_at: Instant) -> bool {
-        let state = self.topics.get(&self.hasher.hash_one(&value.topic));
+        let state = self.state(&value.topic);
         self.incomplete_lookups.binary_search(&looked_up_at).is_ok()
             && self.has_changed_since(&value.topic, looked_up_at)
             && state.is_some_and(|state| state.durable.is_none())
@@ -357,7 +357,7 @@ impl KnownValues {
 
     /// Returns whether a lookup began after the live message of `value`, and ended before the store had that value.
     pub(super) fn was_in_transit(&self, value: &Message, is_durable: bool, looked_up_at: Instant) -> bool {
-        let Some(state) = self.topics.get(&self.hasher.hash_one(&value.topic)) else { return false };
+        let Some(state) = self.state(&value.topic) else { return false };
         let Some((routed_at, payload)) = state.live_payload() else { return false };
         routed_at < self.lookup(looked_up_at).start
             && (!is_durable || state.durable.is_none_or(|last| last.at == routed_at))
@@ -367,7 +367,7 @@ impl KnownValues {
 
     /// Returns whether the stored `value` has yet to be replaced by that of a recent live message.
     pub(super) fn is_lagging(&self, value: &Message) -> bool {
-        let last = self.topics.get(&self.hasher.hash_one(&value.topic)).and_then(TopicState::live_payload);
+        let last = self.state(&value.topic).and_then(TopicState::live_payload);
         last.is_some_and(|(routed_at, payload)| {
             STORE_LAG.contains(&routed_at.elapsed()) && self.payload_hash(value) != Some(payload)
         })
@@ -397,6 +397,10 @@ impl KnownValues {
     fn payload_hash(&self, message: &Message) -> Option<u64> {
         let is_hashed = self.has_peers && (1..=HASHED_BYTES_MAX).contains(&message.payload.len());
         is_hashed.then(|| self.hasher.hash_one(&message.payload))
+    }
+
+    fn state(&self, topic: &Name) -> Option<&TopicState> {
+        self.topics.get(&self.hasher.hash_one(topic))
     }
 
     fn track(&mut self, topic: &Name) -> Option<&mut TopicState> {

@@ -2,7 +2,7 @@
 //!
 //! They are sent as live messages: MQTT reserves the retain flag for new subscriptions, and clients may ignore it
 //! otherwise. The exception is a value whose message may have arrived before the subscription or still be in a backlog.
-//! It must not seem to have been published twice.
+//! It carries the retain flag, so that clients do not mistake it for a second publication.
 //!
 //! When any member returns, the gateway compares the stored values and tombstones with those that its
 //! subscribers have. It reads the store instead of observing repairs, because it may not be a replica.
@@ -30,10 +30,10 @@ const READS_MAX: usize = 8;
 /// The MQTT clients that lack a topic's value.
 #[derive(Default)]
 struct Lacking {
-    /// Those that have missed its message.
-    message: Vec<Recipient>,
-    /// Those that get it as from a lookup, with the retain flag.
-    lookup: Vec<Recipient>,
+    /// Clients that receive the value as a live message.
+    live: Vec<Recipient>,
+    /// Clients that receive the value with the retain flag.
+    retained: Vec<Recipient>,
 }
 
 /// The outcome of a refresh.
@@ -76,7 +76,7 @@ impl Router {
                     RetainedEntry::Cleared(_) => None,
                 };
                 let lacking = self.lacking(&self.known_values.lock(), &topic, value.as_ref(), since);
-                if !lacking.message.is_empty() || !lacking.lookup.is_empty() {
+                if !lacking.live.is_empty() || !lacking.retained.is_empty() {
                     stale.insert(topic);
                 }
                 if value.is_some_and(|value| self.known_values.lock().is_lagging(&value)) {
@@ -125,13 +125,13 @@ impl Router {
             return;
         }
         let lacking = self.lacking(&known_values, &topic, value.as_ref(), since);
-        for recipient in lacking.message.iter().chain(&lacking.lookup) {
+        for recipient in lacking.live.iter().chain(&lacking.retained) {
             let subscribers = if recipient.is_durable() { Subscribers::Durable } else { Subscribers::Live };
             known_values.delivered(&topic, value.as_ref(), subscribers);
         }
-        let Some(value) = value else { return self.queue_clearing(topic, &lacking.message) };
-        super::queue(&value, None, lacking.message.iter());
-        for recipient in &lacking.lookup {
+        let Some(value) = value else { return self.queue_clearing(topic, &lacking.live) };
+        super::queue(&value, None, lacking.live.iter());
+        for recipient in &lacking.retained {
             let (routed, qos) = Routed::of_value(&value);
             let mut incoming = recipient.incoming(&Arc::new(routed), qos, &value);
             incoming.retain = true;
@@ -160,10 +160,10 @@ impl Router {
                     || (is_scoped && is_durable && known_values.was_missed(value, looked_up_at))
             };
             let list = if known_values.is_lacking(topic, value, is_durable, looked_up_at) {
-                let may_follow = is_durable && value.is_some_and(|it| known_values.may_precede_backlog(it));
-                if may_follow { &mut lacking.lookup } else { &mut lacking.message }
+                let is_early = is_durable && value.is_some_and(|it| known_values.may_precede_backlog(it));
+                if is_early { &mut lacking.retained } else { &mut lacking.live }
             } else if value.is_some_and(was_missed) {
-                &mut lacking.lookup
+                &mut lacking.retained
             } else {
                 continue;
             };
