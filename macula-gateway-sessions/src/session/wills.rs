@@ -48,7 +48,7 @@ pub struct Wills {
     tasks: TaskTracker,
     /// Cancelled when the session's latest will is published.
     latest: Mutex<HashMap<SessionName, CancellationToken>>,
-    /// Cancelled when the retries of the session's latest will have ended.
+    /// Cancelled when the retries of the session's latest will have ended, or are to end.
     retries: Mutex<HashMap<SessionName, CancellationToken>>,
     registrations: Mutex<Registrations>,
     /// Signalled when a session may have gained or lost its will.
@@ -99,6 +99,9 @@ impl Wills {
     /// Records the retained will of a client that has connected to this gateway or another one.
     pub(super) fn register(&self, state: &SessionState) {
         self.changed.notify_one();
+        if state.will.is_some() {
+            self.end_retries(&state.name);
+        }
         let Some(will) = state.will.as_ref().filter(|will| will.message.retain) else { return };
         let registration = Registration { session: state.name.digest(), at: Instant::now() };
         let mut registrations = self.registrations.lock();
@@ -198,7 +201,7 @@ impl Wills {
             }
         };
         count(1);
-        if may_retry(&message, &error) && self.retry(&name, &rights, message).await {
+        if may_retry(&message, &error) && self.retry(&name, &rights, message, &ended).await {
             count(-1);
         }
         signal_end(&self.retries, &name, &ended);
@@ -209,21 +212,38 @@ impl Wills {
         self.retries.lock().get(name).cloned()
     }
 
+    /// Gives up on a will that could not be stored, because it would overwrite the status of its client's next connection.
+    pub(super) fn end_retries(&self, name: &SessionName) {
+        if let Some(ended) = self.retries.lock().remove(name) {
+            ended.cancel();
+        }
+    }
+
     /// Publishes a will as soon as that is possible, unless its client is back by then. Returns whether it was published.
-    async fn retry(&self, name: &SessionName, rights: &Rights, message: Outgoing) -> bool {
+    async fn retry(
+        &self,
+        name: &SessionName,
+        rights: &Rights,
+        message: Outgoing,
+        ended: &CancellationToken,
+    ) -> bool {
         let Ok(_place) = RETRIES.try_acquire() else { return false };
         loop {
             sleep(RETRY_DELAY).await;
-            if self.host.known(name).is_some_and(|session| session.is_connected()) {
+            if ended.is_cancelled() || self.host.known(name).is_some_and(|session| session.is_connected()) {
                 return false;
             }
-            match self.send(rights, message.clone()).await {
-                Ok(_) => {
-                    self.host.replication().will_was_late(name);
-                    return true;
-                }
+            let published = CancellationToken::new();
+            self.latest.lock().insert(name.clone(), published.clone());
+            let result = self.send(rights, message.clone()).await;
+            signal_end(&self.latest, name, &published);
+            // Even a failed attempt may have changed the retained value.
+            if result.is_ok() || message.retain {
+                self.host.replication().will_was_late(name);
+            }
+            match result {
                 Err(error) if may_retry(&message, &error) => {}
-                Err(_) => return false,
+                result => return result.is_ok(),
             }
         }
     }

@@ -45,6 +45,12 @@ fn a_restored_server_recovers_from_a_full_disk_and_from_a_slow_clock() {
 }
 
 #[test]
+fn a_will_that_a_full_disk_has_delayed_does_not_follow_its_client_to_another_gateway() {
+    let run = torture(&["deployment", "--seeds=33007..33008", "--no-shrink"]);
+    assert!(run.status.success() && printed(&run).contains("fault `full-at-start`"), "{}", printed(&run));
+}
+
+#[test]
 fn a_former_owners_drops_are_counted_and_a_will_outlives_a_full_disk() {
     for (seeds, fault) in [("--seeds=17117..17118", "`one-way`"), ("--seeds=17179..17180", "`full-disk`")] {
         let run = torture(&["sessions", seeds, "--no-shrink"]);

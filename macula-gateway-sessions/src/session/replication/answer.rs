@@ -66,7 +66,10 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
             sessions.prune_if_unknown(call.caller, &name);
             let is_allowed = gateway.may_take(&sessions, &name);
             let mut snapshot = is_allowed.then(|| sessions.hand_over(call.caller, &name)).flatten();
-            sessions.wills().wills_published(&[name]).await;
+            sessions.wills().wills_published(std::slice::from_ref(&name)).await;
+            if is_allowed {
+                sessions.wills().end_retries(&name);
+            }
             if let Some(snapshot) = snapshot.as_mut().filter(|snapshot| !snapshot.record.is_copy) {
                 let marks = replication.node.operator().proxy().outbox_marks(call.caller);
                 snapshot.outbox_marks = marks.await.unwrap_or_default();
