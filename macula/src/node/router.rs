@@ -16,6 +16,7 @@ use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::scope::ScopeMember;
+use crate::node::wiring::segments;
 
 /// The transport's inbound handler.
 pub(crate) struct Router {
@@ -41,8 +42,14 @@ pub(crate) struct Router {
 impl Inbound<AnyTransport> for Router {
     fn on_peer(&self, event: PeerEvent) {
         self.gossip.on_peer(&event);
+        let review = |id| {
+            if let Some(quic) = self.transport.as_quic() {
+                segments::review_peer(self.gossip.store(), &self.membership, quic, id);
+            }
+        };
         match &event {
             PeerEvent::Up(peer) => {
+                review(peer.id);
                 report!(
                     self.events,
                     Debug,
@@ -54,6 +61,7 @@ impl Inbound<AnyTransport> for Router {
                 );
             }
             PeerEvent::Down { id, reason } => {
+                review(*id);
                 report!(self.events, Debug, "connection_closed", "disconnected", peer = id, reason = reason);
             }
             _ => {}
