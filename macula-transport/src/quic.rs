@@ -34,6 +34,7 @@ mod dial;
 mod drain;
 mod duplicate;
 mod endpoint;
+mod first_packet;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 mod handshake;

@@ -19,6 +19,7 @@ use tokio::runtime::Handle;
 
 use super::config::{BindError, QuicConfig};
 use super::congestion::ProbingConfig;
+use super::first_packet::FirstPacketFilter;
 use super::handshake::Handshake;
 use super::interfaces::unspecified_like;
 use super::tls::Credentials;
@@ -87,7 +88,7 @@ pub(crate) fn server(
     transport: Arc<TransportConfig>,
 ) -> Result<ServerConfig, BindError> {
     let (_, tls) = Handshake::begin(credentials, config.listen)?;
-    let mut server = ServerConfig::with_crypto(Arc::new(tls));
+    let mut server = ServerConfig::with_crypto(Arc::new(FirstPacketFilter(Arc::new(tls))));
     server
         .transport_config(transport)
         .max_incoming(INCOMING_MAX)

@@ -115,6 +115,24 @@ async fn silent_handshakes_neither_pile_up_nor_disturb_a_peer() {
 }
 
 #[tokio::test]
+async fn abandoned_dials_do_not_lock_out_a_peer() {
+    let mut narrow = config();
+    narrow.half_open_max = 4;
+    narrow.retry_above = 4;
+    let a = start(config());
+    let b = start(narrow);
+    let inner = &a.transport.inner;
+    for _ in 0..16 {
+        // The dial ends before its first packet has left, so that packet closes the connection.
+        let config = inner.credentials.client(None, None, Arc::default()).unwrap();
+        drop(inner.endpoint.connect_with(config, b.addr(), "macula").unwrap());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    a.transport.connect(Target::Addr(b.addr())).await.unwrap();
+    assert_eq!(b.transport.inner.endpoint.open_connections(), 1);
+}
+
+#[tokio::test]
 async fn garbage_packets_do_not_disturb_a_peer() {
     let a = start(config());
     let b = start(config());
