@@ -85,7 +85,7 @@ impl Transport {
     pub(super) fn turn(&mut self, may_read: bool) -> impl Future<Output = io::Result<()>> {
         poll_fn(move |context| {
             self.is_writing |= !self.out.is_empty();
-            let has_written = self.is_writing && self.out.poll_write(context, &mut *self.stream)?.is_ready();
+            let has_written = self.is_writing && self.poll_write(context)?.is_ready();
             self.is_writing &= !has_written;
             let has_read = may_read && self.can_read() && self.poll_read(context)?.is_ready();
             let has_packets = may_read && self.has_room() && !self.is_drained;
@@ -101,6 +101,20 @@ impl Transport {
     /// Writes and flushes all pending output.
     pub(super) async fn flush(&mut self) -> io::Result<()> {
         poll_fn(|context| self.out.poll_write(context, &mut *self.stream)).await
+    }
+
+    /// Discards the output if the client has closed the stream. Its last packets, such as a DISCONNECT that cancels its will,
+    /// can still be read, and the end of the stream follows them.
+    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match ready!(self.out.poll_write(context, &mut *self.stream)) {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) =>
+            {
+                self.out = Outbox::default();
+                Poll::Ready(Ok(()))
+            }
+            written => Poll::Ready(written),
+        }
     }
 
     /// Reads into a stack buffer, so that an idle connection needs no heap buffer.
@@ -132,6 +146,19 @@ mod tests {
     use tokio::io::{AsyncWriteExt as _, copy, duplex, sink};
 
     use super::*;
+
+    #[tokio::test]
+    async fn last_packet_is_read_although_a_write_has_failed() {
+        let (near, mut client) = duplex(1024);
+        let mut transport = Transport::new(Box::new(near), Progress::default());
+        client.write_all(b"\xe0\0").await.unwrap();
+        drop(client);
+        transport.out.refuse(Version::V5, Reason::ServerBusy, "any packet will do");
+        transport.turn(true).await.unwrap();
+        assert!(matches!(transport.frame(2), Ok(Some(_))));
+        assert!(matches!(transport.frame(2), Ok(None)));
+        assert!(transport.turn(true).await.is_err());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn reads_continue_during_write_backlog() {
