@@ -29,7 +29,6 @@ use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_vers
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
 use crate::unrouted::{JoinView, TableSources, Unrouted};
-use crate::visibility::Visibility;
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
     GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
@@ -75,7 +74,6 @@ pub(crate) struct Shared {
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) authorizer: Authorizer,
     pub(crate) liveness: Arc<dyn Liveness>,
-    pub(crate) visibility: Arc<dyn Visibility>,
     /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
     /// The [`adoption_versions`] of the directives that have been applied.
@@ -149,7 +147,6 @@ impl<T: Transport> Durable<T> {
             authorizer: Authorizer::new(transport.local().id, gate.clone()),
             gate,
             liveness,
-            visibility: config.visibility,
             adoption_versions: watch::Sender::new(adoption_versions(&table)),
             table: Mutex::new(table),
             store,

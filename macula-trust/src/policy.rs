@@ -6,7 +6,6 @@
 //! docs/reference/policy.md describes the file format.
 
 mod admin;
-mod confinement;
 mod cover;
 mod decision;
 mod denial_log;
@@ -39,7 +38,6 @@ use self::template::{Effect, Template};
 use grant::{Digest, Grant, GrantNumber, Section, Subject, digest};
 
 pub use self::admin::{AdminRefusal, AdminRequest, Consent};
-pub(crate) use self::confinement::Confinement;
 pub use self::decision::{Decision, MatchedRule};
 pub use self::deployed::{DeployError, DeployedPolicy, DeploymentProblem, DeploymentStatus};
 pub use self::deployment::{DEPLOYED_BYTES_MAX, DeploymentId};

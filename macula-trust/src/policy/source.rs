@@ -44,8 +44,8 @@ pub struct SourceStatus {
     pub reload_error: Option<String>,
 }
 
-/// Callback that receives the new policy, or `None` if the policy was removed.
-type Listener = Box<dyn Fn(Option<&Policy>) + Send + Sync>;
+/// Callback that receives the new policy's digest, or `None` if the policy was removed.
+type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -87,14 +87,9 @@ impl PolicySource {
     /// Calls `listener` with the digest of the active policy, now and after every change. Only the first
     /// listener is registered.
     pub fn set_listener(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
-        self.set_policy_listener(move |policy| listener(policy.map(Policy::digest)));
-    }
-
-    /// Like [`set_listener`](Self::set_listener), with the policy itself.
-    pub fn set_policy_listener(&self, listener: impl Fn(Option<&Policy>) + Send + Sync + 'static) {
         let source = self.source.lock();
         let listener = self.listener.get_or_init(|| Box::new(listener));
-        listener(self.gate.policy().as_deref());
+        listener(self.gate.policy().map(|policy| policy.digest()));
         drop(source);
     }
 
@@ -217,7 +212,7 @@ impl PolicySource {
             }
         }
         if let Some(listener) = self.listener.get() {
-            listener(policy.as_deref());
+            listener(policy.as_deref().map(Policy::digest));
         }
         self.gate.enforce(policy);
     }

@@ -40,7 +40,6 @@ use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::network;
 use crate::node::wiring::scope::ScopeMember;
-use crate::node::wiring::segments::{self, SegmentVisibility};
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::{BoxFuture, StartError};
 
@@ -251,8 +250,6 @@ impl Core {
             liveness: peer_view.clone(),
         };
         config.durable.scope = scope.as_ref().map(|member| member.scope.clone());
-        config.durable.visibility = Arc::new(SegmentVisibility(trust_store.clone()));
-        segments::limit_member_lists(&membership, trust_store.clone());
         // Paused time would look like a system clock that is set all the time.
         config.durable.wall_clock.take_if(|_| transport.is_in_process());
         let durable = Durable::open(transport.clone(), config.durable, environment)

@@ -16,7 +16,6 @@ use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::scope::ScopeMember;
-use crate::node::wiring::segments;
 
 /// The transport's inbound handler.
 pub(crate) struct Router {
@@ -42,14 +41,8 @@ pub(crate) struct Router {
 impl Inbound<AnyTransport> for Router {
     fn on_peer(&self, event: PeerEvent) {
         self.gossip.on_peer(&event);
-        let review = |id| {
-            if let Some(quic) = self.transport.as_quic() {
-                segments::review_peer(self.gossip.store(), &self.membership, quic, id);
-            }
-        };
         match &event {
             PeerEvent::Up(peer) => {
-                review(peer.id);
                 report!(
                     self.events,
                     Debug,
@@ -61,7 +54,6 @@ impl Inbound<AnyTransport> for Router {
                 );
             }
             PeerEvent::Down { id, reason } => {
-                review(*id);
                 report!(self.events, Debug, "connection_closed", "disconnected", peer = id, reason = reason);
             }
             _ => {}

@@ -11,8 +11,6 @@ mod backlogs;
 mod calls;
 mod closed_mesh;
 mod examples;
-#[cfg(feature = "coordination")]
-mod fleet;
 mod forward;
 mod health;
 mod hostile;
