@@ -126,7 +126,7 @@ async fn abandoned_dials_do_not_lock_out_a_peer() {
         // The dial ends before its first packet has left, so that packet closes the connection.
         let config = inner.credentials.client(None, None, Arc::default()).unwrap();
         drop(inner.endpoint.connect_with(config, b.addr(), "macula").unwrap());
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::task::yield_now().await;
     }
     a.transport.connect(Target::Addr(b.addr())).await.unwrap();
     assert_eq!(b.transport.inner.endpoint.open_connections(), 1);
