@@ -101,20 +101,6 @@ fn a_full_disk_does_not_excuse_reordering() {
 }
 
 #[test]
-fn a_replaced_board_excuses_a_duplicate_at_qos_2_only_if_its_disk_was_full() {
-    let mut history = history(Role::Hub, SHOP, Topic::Motion);
-    history.messages[1].qos = 2;
-    let consumer = &mut history.clients[CONSUMER];
-    consumer.qos = 2;
-    let topic = Topic::Motion.name(SHOP, SHOP);
-    consumer.deliveries.push(Delivery { message: 1, at: at(120), topic, is_replay: false, time: None });
-    let replaced = || (SHOP, Condition::Destroyed, 105..115);
-    assert_eq!(violations(&mut history, &[(SHOP, Condition::FullDisk, 90..105), replaced()]), []);
-    assert_eq!(violations(&mut history, &[(SHOP, Condition::FullDisk, 80..90), replaced()]), [Duplicate]);
-    assert_eq!(violations(&mut history, &[(VAN, Condition::FullDisk, 90..105), replaced()]), [Duplicate]);
-}
-
-#[test]
 fn topics_stay_in_their_scope() {
     assert_eq!(violations(&mut history(Role::Hub, SHOP, Topic::Motion), &[]), []);
     assert_eq!(violations(&mut history(Role::Hub, VAN, Topic::Reading), &[]), [Leak]);

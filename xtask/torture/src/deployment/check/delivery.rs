@@ -199,7 +199,7 @@ fn repetition_excuse(
     }
     let is_repeated = history.during(client.host, previous..delivery.at).any(|it| match it.condition {
         Condition::Restored(backup) => backup <= previous + SESSION_REPEAT_PERIOD,
-        Condition::Stopped | Condition::Crashed | Condition::Destroyed
+        Condition::Stopped | Condition::Crashed
             if history.had(it.host, previous..it.period.start, |it| it == Condition::FullDisk) =>
         {
             true
