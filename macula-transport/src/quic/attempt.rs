@@ -251,6 +251,11 @@ impl Attempt {
             if !paths.can_send_to(to) {
                 return Err(TransportError::Family { addr: paths.next_hop(to), listen: paths.bound });
             }
+            if paths.is_enabled {
+                // The uplink may have closed since the last review.
+                let links = self.inner.pool.lock().all();
+                paths.review_uplink(&links, self.inner.config.clock.now());
+            }
             paths.wait_until_dialable(to, self.expected).await;
         }
         self.handshake(to).await

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_proto::{Capabilities, NodeId, Timestamp};
+use macula_proto::{Capabilities, NodeId, Reachability, Timestamp};
 use tokio::time::sleep;
 
 use super::packet::ANY_NODE;
@@ -224,7 +224,8 @@ fn take_turn(last: &mut Option<Timestamp>, interval: Duration, now: Timestamp) -
 
 impl Paths {
     /// Records whether any of `links` leads to a peer outside the LAN that is not private.
-    pub(super) fn review_uplink(&self, links: &[Arc<Link>], is_private: bool, now: Timestamp) {
+    pub(crate) fn review_uplink(&self, links: &[Arc<Link>], now: Timestamp) {
+        let is_private = self.verdicts.lock().conclusion().reachability == Reachability::Private;
         let is_cut_off = self.outage.lock().is_cut_off;
         if !is_private && !is_cut_off && !self.config.is_metered {
             return self.outage.lock().end();

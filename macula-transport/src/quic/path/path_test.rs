@@ -502,6 +502,22 @@ async fn tunnel_that_ends_an_outage_is_used_only_if_udp_stays_blocked() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dial_in_the_first_moment_of_an_outage_only_probes() {
+    let (mut internet, relays) = Internet::with_relays(1).await;
+    let home = internet.join(Home, &relays[0]).await;
+    // The paths are reviewed at each full second.
+    sleep(Duration::from_millis(500)).await;
+    internet.tcp.0.lock().clear();
+    internet.udp.unbind(relays[0].addr());
+    home.transport.hang_up(&relays[0].id());
+    let before = home.site.uplink_bytes();
+    home.transport.connect(Target::Id(relays[0].id())).await.unwrap_err();
+    sleep(Duration::from_secs(30)).await;
+    let bytes = home.site.uplink_bytes() - before;
+    assert!(bytes < 5_000, "{bytes}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn reason_does_not_stay_pending_when_attempts_are_forgotten() {
     let (mut internet, relays, a, b) = pair(1, Symmetric, Symmetric).await;
     let office = internet.join(NoUdp, &relays[0]).await;
