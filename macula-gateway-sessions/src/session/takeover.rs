@@ -37,8 +37,10 @@ const QUERY_SESSIONS_MAX: usize = 200;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Replica,
-    /// It has taken the session over without its client, or is handing it over.
+    /// It has stood in for its successor, or is handing the session over.
     Owner,
+    /// It has taken the session over from a third gateway, without its client.
+    StandIn,
     /// It has served the client last, as far as it knows.
     Home,
 }
@@ -239,7 +241,7 @@ impl Sessions {
         let mut state = session.state.lock();
         let is_persistent = state.is_persistent();
         let unreleased = state.unreleased(from);
-        let before = state.standing();
+        let before = state.standing(from);
         let decision = state.ownership.on_claim(from, claim, is_persistent, self.replication().uptime());
         if matches!(decision, Decision::Follow(_)) {
             state.become_replica(before);
@@ -408,12 +410,19 @@ impl Session {
 }
 
 impl SessionState {
-    pub(super) fn standing(&self) -> Standing {
+    /// Returns this gateway's standing, in case it has to yield to `successor`.
+    pub(super) fn standing(&self, successor: NodeId) -> Standing {
         match self.ownership.claim().inherited_from {
             _ if self.ownership.is_copy() || !self.is_persistent() => Standing::Replica,
             None if !self.subscriptions.is_empty() => Standing::Home,
+            Some(_) if !self.has_stood_in_for(successor) => Standing::StandIn,
             _ => Standing::Owner,
         }
+    }
+
+    fn has_stood_in_for(&self, gateway: NodeId) -> bool {
+        let claim = self.ownership.claim();
+        claim.inherited_from.is_some() && claim.home == Some(gateway)
     }
 
     /// Carries out [`Decision::Follow`], given the gateway's standing before it.
@@ -425,7 +434,7 @@ impl SessionState {
         self.stored.is_will_under_way = false;
         self.timer = None;
         self.deferred.clear();
-        if before == Standing::Home {
+        if matches!(before, Standing::Home | Standing::StandIn) {
             // The new owner knows nothing of these exchanges, and only has to release their identifiers.
             let received = self.queue.to_confirm().filter(|(_, is_received)| *is_received);
             for number in received.map(|(delivery, _)| delivery.number).collect::<Vec<_>>() {
@@ -444,9 +453,7 @@ impl SessionState {
 
     /// Returns the identifiers of the QoS 2 exchanges that may have begun with the client, unknown to the gateway `successor`.
     pub(super) fn unreleased(&self, successor: NodeId) -> Vec<u16> {
-        let claim = self.ownership.claim();
-        let has_stood_in = claim.inherited_from.is_some() && claim.home == Some(successor);
-        if self.ownership.is_copy() || has_stood_in {
+        if self.ownership.is_copy() || self.has_stood_in_for(successor) {
             return Vec::new();
         }
         unreleased(self.queue.to_confirm().map(|(delivery, _)| delivery))

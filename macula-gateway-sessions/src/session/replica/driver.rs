@@ -86,7 +86,7 @@ impl Sessions {
         let mut state = session.state.lock();
         let has_moved = state.ownership.follows() != Some(from);
         let unreleased = state.unreleased(from);
-        let before = state.standing();
+        let before = state.standing(from);
         let decision = state.ownership.on_record(from, record.claim(), self.replication().uptime());
         let has_stood_in =
             record.inherited_from.is_some() && !record.precedes(state.ownership.claim().clean_start);

@@ -497,6 +497,32 @@ async fn queued_messages_follow_a_client_that_moved_during_a_partition() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stand_in_does_not_pass_on_a_message_that_the_client_has_received() {
+    let sites = Sites::new(10_000);
+    let [a, b, c] = sites.start().await;
+    sites.split(&[&a, &b], &[&c]).await;
+    let mut van = persistent("van").to(&a).await;
+    van.subscribe("n/#", 2, 1, &mut Vec::new()).await;
+    let mut depot = clean("depot").to(&b).await;
+    depot.send(0x34, &[text("n/0"), vec![0, 7], block(5, &[])].concat()).await;
+    let message = packet(&mut van).await;
+    van.send(0x50, &message[7..9]).await;
+    let release = packet(&mut van).await;
+    assert_eq!(release[0], 0x62);
+    sleep(SECOND).await;
+    sites.mesh.crash(a).await;
+    sleep(MINUTE).await;
+
+    let mut van = persistent("van").to(&c).await;
+    assert!(!van.has_session());
+    van.subscribe("n/#", 2, 1, &mut Vec::new()).await;
+    sites.mesh.network().heal_all();
+    assert_eq!(packet(&mut van).await, release);
+    van.send(0x70, &release[2..4]).await;
+    expect_nothing(&mut van).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_publisher_that_moves_keeps_its_order_for_a_subscriber_that_is_cut_off() {
     let sites = Sites::new(10_000);
     let [a, b, c, far] = sites.start().await;
