@@ -3,7 +3,7 @@
 //! The messages travel through the mesh queue group, so a member on any node can take them. An offline member keeps
 //! each message until another one has acknowledged it. QoS 2 messages stay with their member (MQTT 5, section 4.8.2).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,6 +57,20 @@ pub(super) struct Undelivered {
     lost: usize,
 }
 
+/// The concurrent offers of a batch of messages.
+struct Offers(JoinSet<Option<usize>>);
+
+impl Offers {
+    /// Returns the index of the next message that a member acknowledges, or `None` once all offers have ended.
+    async fn next_taken(&mut self) -> Option<usize> {
+        loop {
+            if let Ok(Some(index)) = self.0.join_next().await? {
+                return Some(index);
+            }
+        }
+    }
+}
+
 impl Host {
     /// Offers the messages of offline members to the connected ones until the node stops.
     pub(super) async fn relieve_offline_members(self: Arc<Self>) {
@@ -97,9 +111,13 @@ impl Host {
                 if batch.is_empty() {
                     break;
                 }
-                let taken = self.offer(&group, &batch, Eligible::Connected).await;
-                let keys = taken.into_iter().map(|index| batch[index].message.key());
-                if session.state.lock().remove_passed(keys) == 0 {
+                let mut pending = self.offer(&group, &batch, Eligible::Connected);
+                let mut has_passed = false;
+                // Each message leaves at once, since the client may return while others are still being offered.
+                while let Some(index) = pending.next_taken().await {
+                    has_passed |= session.state.lock().remove_passed(batch[index].message.key());
+                }
+                if !has_passed {
                     return;
                 }
                 count = BATCH_MAX;
@@ -138,7 +156,11 @@ impl Host {
         let mut deadline = Instant::now() + within;
         while !left.is_empty() {
             let count = left.len().min(BATCH_MAX);
-            let taken = self.offer(&group, &left[..count], Eligible::All).await;
+            let mut pending = self.offer(&group, &left[..count], Eligible::All);
+            let mut taken = BTreeSet::new();
+            while let Some(index) = pending.next_taken().await {
+                taken.insert(index);
+            }
             for index in taken.iter().rev() {
                 left.remove(*index);
             }
@@ -158,8 +180,8 @@ impl Host {
         self.report_undelivered(&name, left.len());
     }
 
-    /// Offers messages to a group, and returns the sorted indices of those that a member has acknowledged.
-    async fn offer(&self, group: &Group, batch: &[Delivery], eligible: Eligible) -> Vec<usize> {
+    /// Starts offering messages to a group.
+    fn offer(&self, group: &Group, batch: &[Delivery], eligible: Eligible) -> Offers {
         let mut offers = JoinSet::new();
         for (index, delivery) in batch.iter().enumerate() {
             let namespace = &self.router().namespace;
@@ -172,12 +194,7 @@ impl Host {
             );
             offers.spawn(boxed(async move { matches!(offer.await, Ok(true)).then_some(index) }));
         }
-        let mut taken = Vec::new();
-        while let Some(outcome) = offers.join_next().await {
-            taken.extend(outcome.ok().flatten());
-        }
-        taken.sort_unstable();
-        taken
+        Offers(offers)
     }
 
     fn report_undelivered(&self, name: &SessionName, messages: usize) {
@@ -260,16 +277,12 @@ impl SessionState {
         waiting.take(count).cloned().collect()
     }
 
-    /// Removes the messages that other members have taken, and returns their number. A client that has returned in the
-    /// meantime keeps them, because they may be in flight.
-    fn remove_passed(&mut self, keys: impl Iterator<Item = u64>) -> usize {
+    /// Removes a message that another member has taken, and returns whether it did. A client that has returned in the
+    /// meantime keeps the message, because it may be in flight.
+    fn remove_passed(&mut self, key: u64) -> bool {
         if !self.is_absent() && self.ownership.follows().is_none() {
-            return 0;
+            return false;
         }
-        let removed: Vec<Delivery> = keys.filter_map(|key| self.queue.take_message(key)).collect();
-        for delivery in &removed {
-            self.abandon(delivery);
-        }
-        removed.len()
+        self.queue.take_message(key).inspect(|delivery| self.abandon(delivery)).is_some()
     }
 }

@@ -51,6 +51,12 @@ fn a_will_that_a_full_disk_has_delayed_does_not_follow_its_client_to_another_gat
 }
 
 #[test]
+fn a_member_that_returns_during_a_slow_offer_gets_no_message_that_another_has_taken() {
+    let run = torture(&["sessions", "--seeds=50074..50075", "--no-shrink"]);
+    assert!(run.status.success() && printed(&run).contains("fault `replace`"), "{}", printed(&run));
+}
+
+#[test]
 fn a_former_owners_drops_are_counted_and_a_will_outlives_a_full_disk() {
     for (seeds, fault) in [("--seeds=17117..17118", "`one-way`"), ("--seeds=17179..17180", "`full-disk`")] {
         let run = torture(&["sessions", seeds, "--no-shrink"]);
