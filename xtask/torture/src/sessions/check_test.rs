@@ -357,6 +357,18 @@ fn a_restored_session_keeps_the_subscriptions_of_its_backup() {
 }
 
 #[test]
+fn a_subscription_is_lost_with_a_former_gateway_only_if_that_was_cut_off_ever_since() {
+    let moved = |cut_off: Range<u64>| {
+        let steps = [deliver(&[1, 2, 3]), reconnect("sub", 2, Presence::Present), wait(60), publish(&[4])];
+        let history = with_outage(persistent(&steps), Cause::Network, 1, cut_off);
+        kinds(&with_outage(history, Cause::DiskLost, 1, 20..25))
+    };
+    assert!(moved(0..22).is_empty());
+    assert_eq!(moved(4..22), [Kind::Lost]);
+    assert_eq!(moved(0..18), [Kind::Lost]);
+}
+
+#[test]
 fn a_move_across_an_outage_excuses_nothing_long_before_or_after_it() {
     let moved = |secs_before, secs_after| {
         let steps = [

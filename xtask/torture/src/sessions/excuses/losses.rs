@@ -36,6 +36,9 @@ impl Limits<'_> {
             if term.until < Duration::MAX && was_pending(term.until) {
                 return Some(Excuse::Unsubscribed);
             }
+            if self.loss_before_contact(term).is_some_and(|loss| was_pending(loss.from)) {
+                return Some(Excuse::LostSubscription);
+            }
             self.lost_copies(client)
                 .filter(|it| term.from <= it.next.from && was_pending(it.loss.from))
                 .find_map(|copy| {
@@ -60,6 +63,19 @@ impl Limits<'_> {
         at <= self.due_at(client, message)
             && (WORKERS.contains(&client)
                 || overtakers.all(|later| self.overtaking(subscription, message, later, at).is_some()))
+    }
+
+    /// Returns the loss of data that has undone a subscription before its gateway could reach any other.
+    fn loss_before_contact(&self, term: &Term) -> Option<&Outage> {
+        let history = self.history;
+        let others = self.facts.gateways.iter().filter(|it| **it != term.gateway);
+        let contact =
+            others.map(|it| history.next_contact(term.gateway, *it, term.from, TRANSIT_TIME)).min()?;
+        history.data_losses().find(|loss| {
+            loss.stops(term.gateway)
+                && (history.undone_since(loss)..=loss.from).contains(&term.from)
+                && loss.from <= contact
+        })
     }
 
     /// Returns whether the session that a client finds after a loss may be without a subscription.
