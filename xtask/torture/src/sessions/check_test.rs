@@ -454,6 +454,20 @@ fn a_lost_disk_excuses_only_a_will_that_no_other_gateway_had() {
 }
 
 #[test]
+fn a_restarted_replica_forgets_only_the_will_of_a_clean_session() {
+    // The device is connected to gateway 2 from 15 s to 26 s, and the other two restart at 22 s.
+    let lost = |session| {
+        let status = vec![("dev", Event::Status { gateway: 0, payload: Some("online".to_owned()) })];
+        let device = [connect("dev", 2, session), wait(10), close("dev")].concat();
+        let history = isolated(persistent(&[deliver(&[1, 2, 3]), device, wait(60), status]), 2, 20);
+        let history = with_outage(with_outage(history, Cause::Down, 0, 22..24), Cause::Down, 1, 22..24);
+        kinds(&with_outage(history, Cause::DiskLost, 2, 40..50))
+    };
+    assert!(lost(Presence::Clean).is_empty());
+    assert_eq!(lost(Presence::Absent), [Kind::WrongStatus]);
+}
+
+#[test]
 fn a_full_disk_excuses_a_will_only_if_it_is_lost_first_and_has_no_replica() {
     // The device is connected to gateway 2 from 15 s to 26 s.
     let lost = |full_until_secs, without_replicas| {

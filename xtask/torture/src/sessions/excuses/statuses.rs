@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Excuse, Limits, REPLICAS, TRANSIT_TIME};
 use crate::sessions::facts::Connection;
+use crate::sessions::history::{Outage, Presence};
 
 /// Minimum time without contact after which a gateway publishes the wills of another one's clients.
 const DETECTION_TIME: Duration = Duration::from_secs(5);
@@ -24,7 +25,7 @@ impl Limits<'_> {
     /// Returns whether a connection's gateway has lost its data while no other one had the will, as a replica or as a value.
     fn has_lost_will(&self, connection: &Connection) -> bool {
         let history = self.history;
-        let Connection { gateway, from, until, .. } = *connection;
+        let Connection { gateway, session, from, until, .. } = *connection;
         // A gateway cannot publish a will while its own disk is full.
         let sent_at = history.next_transfer(gateway, gateway, until, Duration::ZERO);
         let mut losses = history.data_losses().filter(|it| {
@@ -34,7 +35,10 @@ impl Limits<'_> {
             let has_missed = |other, at| history.next_transfer(gateway, other, at, TRANSIT_TIME) >= loss.from;
             let has_forgotten = |replica| {
                 let period = self.last_contact(gateway, replica, loss.from)..=loss.until;
-                history.data_losses().any(|it| it.stops(replica) && period.contains(&it.from))
+                let has_stopped = |it: &Outage| it.stops(replica) && period.contains(&it.from);
+                // The replica of a clean session is only in memory.
+                history.data_losses().any(has_stopped)
+                    || (session == Presence::Clean && history.outages.iter().any(has_stopped))
             };
             self.facts.gateways.iter().all(|other| *other == gateway || has_missed(*other, sent_at))
                 && self.may_be_all_replicas(gateway, |replica| {
