@@ -108,6 +108,9 @@ pub(crate) struct Router {
     pub(crate) has_missed: AtomicBool,
     /// Set when another gateway reports that it has published the will of a client of this one.
     pub(crate) has_wrong_will: AtomicBool,
+    /// Whether persistent sessions have got this node's own messages without a durable copy. More of those may be unsent, and
+    /// the next durable copy must not overtake them.
+    pub(crate) has_live_only: AtomicBool,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
     legacy_series: Mutex<TopicSeries>,
@@ -144,6 +147,7 @@ impl Router {
             known_values: Mutex::new(KnownValues::new()),
             has_missed: AtomicBool::new(false),
             has_wrong_will: AtomicBool::new(false),
+            has_live_only: AtomicBool::new(false),
             cursors: Mutex::default(),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),
@@ -201,6 +205,9 @@ impl Router {
         let position = OutboxPosition::of(message, &me);
         let is_stored = |it: &OutboxPosition| it.copy != DurableCopy::None || self.is_stored_later(message);
         let Some(position) = position.filter(is_stored) else {
+            if message.is_awaited() && message.publisher == me && audience.iter().any(Recipient::is_durable) {
+                self.has_live_only.store(true, Relaxed);
+            }
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
             return queue(message, position.map(|it| self.position(message, it, false)), audience.iter());

@@ -37,6 +37,9 @@ use crate::store::{LoadedSession, SessionWriter, Store};
 /// How long a publisher waits for the disk write after a local session fails to acknowledge its message.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Maximum wait for the messages whose subscribers are still being looked up.
+const UNSENT_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub struct Host {
     node: Node,
     store: LazyStore,
@@ -245,6 +248,18 @@ impl Host {
             .sequence
             .get_or_insert_with(|| self.sequences.lock().of(name))
             .turn(&self.router().namespace.key(topic))
+    }
+
+    /// Waits until the router has had the messages that clients have begun to publish.
+    pub(super) async fn flush_publishes(&self) {
+        let unsent: Vec<_> = self.sequences.lock().all().map(|sequence| sequence.drained()).collect();
+        let _ = timeout(UNSENT_TIMEOUT, async {
+            for drained in unsent {
+                drained.await;
+            }
+        })
+        .await;
+        self.router().flush().await;
     }
 
     pub(super) fn writer(&self, session: SessionId) -> Option<SessionWriter> {

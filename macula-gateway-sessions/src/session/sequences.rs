@@ -31,4 +31,8 @@ impl Sequences {
         self.by_name.insert(name.clone(), Arc::downgrade(&sequence));
         sequence
     }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = Arc<Sequence>> {
+        self.by_name.values().filter_map(Weak::upgrade)
+    }
 }

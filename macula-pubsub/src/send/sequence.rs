@@ -67,6 +67,31 @@ impl Sequence {
             has_ended: AtomicBool::new(false),
         })))
     }
+
+    /// Returns a future that completes once the turns that exist at the time of this call have ended.
+    pub fn drained(&self) -> impl Future<Output = ()> + use<> {
+        let mut unsent = self.unsent.lock();
+        let next = unsent.last_number + 1;
+        let released = unsent.register(next, None);
+        async move {
+            if let Some(released) = released {
+                let _ = released.await;
+            }
+        }
+    }
+}
+
+impl Unsent {
+    /// Registers a waiter for the turns before `number`, unless there is nothing to wait for.
+    fn register(&mut self, number: u64, topic: Option<&Name>) -> Option<oneshot::Receiver<()>> {
+        if !follows(&self.turns, number, topic) {
+            return None;
+        }
+        let (release, released) = oneshot::channel();
+        self.waiters.retain(|waiter| !waiter.release.is_closed());
+        self.waiters.push(Waiter { number, topic: topic.cloned(), release });
+        Some(released)
+    }
 }
 
 // No caller code runs while the lock is held. Without these, types that contain a `Turn` would lose the traits.
@@ -114,16 +139,8 @@ impl Turn {
 }
 
 impl Position {
-    /// Registers a waiter, unless there is nothing to wait for.
     fn register(&self, topic: Option<&Name>) -> Option<oneshot::Receiver<()>> {
-        let mut unsent = self.sequence.unsent.lock();
-        if !follows(&unsent.turns, self.number, topic) {
-            return None;
-        }
-        let (release, released) = oneshot::channel();
-        unsent.waiters.retain(|waiter| !waiter.release.is_closed());
-        unsent.waiters.push(Waiter { number: self.number, topic: topic.cloned(), release });
-        Some(released)
+        self.sequence.unsent.lock().register(self.number, topic)
     }
 
     fn end(&self) {
@@ -191,6 +208,18 @@ mod tests {
         assert_eq!(waiting.each_mut().map(is_ready), [true, false]);
         second.end();
         assert!(is_ready(&mut waiting[1]));
+    }
+
+    #[test]
+    fn draining_ignores_later_turns() {
+        let sequence = Arc::<Sequence>::default();
+        let topic = "a".parse().unwrap();
+        let earlier = sequence.turn(&topic);
+        let mut drained = Box::pin(sequence.drained());
+        let _later = sequence.turn(&topic);
+        assert!(!is_ready(&mut drained));
+        earlier.end();
+        assert!(is_ready(&mut drained));
     }
 
     #[test]

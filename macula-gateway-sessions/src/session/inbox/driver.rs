@@ -333,6 +333,16 @@ impl Inbox {
         }
     }
 
+    /// Keeps a durable copy behind the messages that this node's clients published before it began to store them, as it does
+    /// once it learns of a second gateway.
+    async fn follow_live_messages(&self, copy: &Message) {
+        let has_live_only = &self.host.router().has_live_only;
+        if has_live_only.load(Relaxed) && copy.publisher == self.host.node().node_id() {
+            self.host.flush_publishes().await;
+            has_live_only.store(false, Relaxed);
+        }
+    }
+
     async fn route_durable(
         &self,
         mut subscription: DurableSubscription,
@@ -351,6 +361,7 @@ impl Inbox {
                         copy.acknowledge();
                         self.host.router().namespace.localize(&mut copy);
                         batch.messages.push(message);
+                        self.follow_live_messages(&copy).await;
                         self.host.router().route_durable(&copy).await;
                     }
                     Ok(Delivery::Gap(gap)) => {

@@ -51,6 +51,33 @@ async fn a_message_for_an_unreachable_persistent_member_is_stored_promptly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_clients_messages_stay_in_order_while_a_second_gateway_starts_behind_a_slow_link() {
+    const COUNT: u8 = 60;
+    let sites = Sites::new(10_000);
+    let [server] = sites.start().await;
+    let site = sites.mesh.node(sites.builder(1)).await;
+    site.arrived().await;
+    let mut archive = subscriber(&server, persistent("archive")).await;
+    let mut control = clean("control").to(&server).await;
+    sleep(MINUTE).await;
+    sites.mesh.network().set_faults(Faults { latency: Duration::from_millis(300), ..Faults::default() });
+
+    // Each message waits for the lookup of its topic.
+    let publishing = async {
+        for number in 0..COUNT {
+            let id = vec![1, number];
+            control.send(0x32, &[text(&format!("n/{number}")), id, block(5, &[])].concat()).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let starting = async {
+        sleep(2 * SECOND).await;
+        TestGateway::start(site).await
+    };
+    tokio::join!(publishing, starting, expect(&mut archive, 0..COUNT.into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_message_is_not_both_offered_to_a_member_and_handed_back_with_its_session() {
     let sites = Sites::new(10_000);
     let [home, server] = sites.start().await;
