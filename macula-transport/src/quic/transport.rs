@@ -563,6 +563,7 @@ impl Inner {
     /// Shuts down gracefully: refuses new connections, drains the existing ones and closes the endpoint.
     async fn end(self: &Arc<Self>) {
         self.stopping.cancel();
+        self.paths.begin_shutdown();
         let links = self.pool.lock().every();
         links.iter().for_each(|link| self.begin_drain(link, CloseReason::Shutdown));
         self.tasks.close();

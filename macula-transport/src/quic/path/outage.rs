@@ -289,6 +289,11 @@ impl Paths {
         }
     }
 
+    /// Lets peers find that this node is gone, although its connections are still draining.
+    pub(crate) fn begin_shutdown(&self) {
+        self.socket.begin_shutdown();
+    }
+
     /// Returns whether the uplink is down, and needed no tunnel when it last worked.
     pub(crate) fn has_lost_direct_uplink(&self) -> bool {
         let outage = self.outage.lock();

@@ -518,6 +518,29 @@ async fn dial_in_the_first_moment_of_an_outage_only_probes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn relay_that_is_shutting_down_invites_no_handshakes() {
+    let (mut internet, mut relays) = Internet::with_relays(1).await;
+    let home = internet.join(Home, &relays[0]).await;
+    let relay = relays.remove(0).node;
+    let id = relay.id();
+    let addr = relay.addr();
+    internet.tcp.0.lock().clear();
+    let before = home.site.uplink_bytes();
+    let stopping = async {
+        relay.stop().await;
+        internet.udp.unbind(addr);
+    };
+    let dialling = async {
+        while home.transport.connect(Target::Id(id)).await.is_ok() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(stopping, dialling);
+    let bytes = home.site.uplink_bytes() - before;
+    assert!(bytes < 5_000, "{bytes}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn reason_does_not_stay_pending_when_attempts_are_forgotten() {
     let (mut internet, relays, a, b) = pair(1, Symmetric, Symmetric).await;
     let office = internet.join(NoUdp, &relays[0]).await;

@@ -65,6 +65,7 @@ pub(crate) struct PathSocket {
     pub(super) listeners: Listeners,
     detours: Mutex<Detours>,
     has_detours: AtomicBool,
+    is_stopping: AtomicBool,
     inbox: Mutex<Inbox>,
     resets_sent: Mutex<RateLimiter>,
     signals_sent: Mutex<RateLimiter>,
@@ -90,11 +91,17 @@ impl PathSocket {
             listeners: Listeners::default(),
             detours: Mutex::default(),
             has_detours: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             inbox: Mutex::default(),
             resets_sent: Mutex::default(),
             signals_sent: Mutex::default(),
             signals,
         }
+    }
+
+    /// Stops answering probes. A reply would make the peer repeat its handshakes after this node has gone.
+    pub(super) fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Relaxed);
     }
 
     /// Applies `change` to the detours. `change` must not call into quinn, which holds the connection lock
@@ -196,7 +203,7 @@ impl PathSocket {
                 }
             }
             Header::Probe { nonce, to } => {
-                if to == self.me || to == ANY_NODE {
+                if (to == self.me || to == ANY_NODE) && !self.is_stopping.load(Relaxed) {
                     self.send_header(from, Header::ProbeReply { nonce });
                 }
                 if to == self.me {
