@@ -315,7 +315,10 @@ impl CredentialFiles {
             Ok(identity) => {
                 let anchors = anchors?;
                 transport.reload_identity(identity).map_err(|error| error.to_string())?;
-                use_trust(anchors)
+                use_trust(anchors)?;
+                // A closed mesh gives no rights to a node whose certificate is unknown, not even to this one.
+                store.learn(None, || transport.identity().chain().to_vec());
+                Ok(())
             }
             Err(error) => {
                 // Apply revocations even while this node's own certificate and key do not match.

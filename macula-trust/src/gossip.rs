@@ -291,6 +291,19 @@ impl TrustStore {
         &self.shared.metrics
     }
 
+    /// Records the certificate that a peer or this node presents, if it is from this mesh.
+    pub(crate) fn learn(&self, from: Option<NodeId>, chain: impl FnOnce() -> Vec<CertificateDer<'static>>) {
+        if self.has_no_authority() {
+            return;
+        }
+        // Nodes without a mesh certificate present a self-signed one, which the table rejects.
+        let chain = self.shared.table.read().minimal_chain(&chain());
+        let taken = Notice::certificate(&chain).and_then(|notice| self.accept(from, &notice));
+        if let Err(refused) = taken {
+            tracing::trace!(peer = ?from, %refused, "the presented certificate is not from this mesh");
+        }
+    }
+
     /// Stores a notice and, if it is new, queues it for the other peers. Returns whether it was new.
     fn accept(&self, from: Option<NodeId>, notice: &Notice) -> Result<bool, NoticeError> {
         let shared = &self.shared;

@@ -222,25 +222,13 @@ impl<T: Transport> CertificateGossip<T> {
     }
 
     fn announce_own_chain(&self) {
-        self.learn(None, || self.admission.own_chain());
+        self.store.learn(None, || self.admission.own_chain());
     }
 
     /// Records the certificate from a peer's handshake. This is needed for peers that run the first release,
     /// which does not gossip certificates.
     fn learn_chain(&self, id: NodeId) {
-        self.learn(Some(id), || self.admission.chain_of(&id));
-    }
-
-    fn learn(&self, from: Option<NodeId>, chain: impl FnOnce() -> Vec<CertificateDer<'static>>) {
-        if self.store.has_no_authority() {
-            return;
-        }
-        // Nodes without a mesh certificate present a self-signed one, which the store rejects.
-        let chain = self.store.shared.table.read().minimal_chain(&chain());
-        let taken = Notice::certificate(&chain).and_then(|notice| self.store.accept(from, &notice));
-        if let Err(refused) = taken {
-            tracing::trace!(peer = ?from, %refused, "the presented certificate is not from this mesh");
-        }
+        self.store.learn(Some(id), || self.admission.chain_of(&id));
     }
 
     async fn save(&self) {

@@ -74,6 +74,18 @@ fn issuer(dir: &Path, clock: Arc<dyn Clock>, notices: Option<GossipFile>) -> Iss
 }
 
 #[tokio::test]
+async fn founder_has_its_rights_as_soon_as_the_mesh_is_closed() {
+    let dir = tempfile::tempdir().unwrap();
+    let Issuer { transport, store, gate, manager } =
+        issuer(dir.path(), Arc::new(SystemClock::default()), None);
+    manager.create("home", Vec::new()).await.unwrap();
+
+    let founder = Principal::Node(transport.local().id);
+    let decision = gate.explain(&founder, &Realm::default(), Request::To(Right::Publish, "home.kitchen"));
+    assert!(store.is_closed() && decision.is_allowed, "{}", decision.reason);
+}
+
+#[tokio::test]
 async fn node_enrols_gets_its_role_and_is_revoked() {
     let issuer_dir = tempfile::tempdir().unwrap();
     let clock = Arc::new(SystemClock::default());
