@@ -2,6 +2,7 @@
 
 use std::cell::RefMut;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use crate::sessions::session::{
 };
 
 const MESSAGE_EXPIRY: u8 = 0x02;
+const SESSION_TAKEN_OVER: u8 = 0x8e;
 const IN_FLIGHT_MAX: usize = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -248,6 +250,12 @@ impl Client {
         }
         let (_, body) = split_varint(&packet[1..])?;
         match (packet[0], body) {
+            (DISCONNECT, [SESSION_TAKEN_OVER, ..]) => {
+                let place = self.world.hosts[self.host].place;
+                self.world.fail(format!("{}@{place} was taken over from another site", self.role.name()));
+                // The two clients would take the session from each other for the rest of the run.
+                return pending().await;
+            }
             (first @ (PUBACK | PUBREC | PUBCOMP), [high, low, rest @ ..]) => {
                 let index = *self.in_flight.iter().find(|it| packet_id(**it) == [*high, *low])?;
                 let is_refused = rest.first().is_some_and(|reason| *reason >= FAILURE);
