@@ -253,8 +253,7 @@ impl Attempt {
             }
             if paths.is_enabled {
                 // The uplink may have closed since the last review.
-                let links = self.inner.pool.lock().all();
-                paths.review_uplink(&links, self.inner.config.clock.now());
+                paths.review_uplink(|| self.inner.pool.lock().all(), self.inner.config.clock.now());
             }
             paths.wait_until_dialable(to, self.expected).await;
         }

@@ -224,7 +224,7 @@ fn take_turn(last: &mut Option<Timestamp>, interval: Duration, now: Timestamp) -
 
 impl Paths {
     /// Records whether any of `links` leads to a peer outside the LAN that is not private.
-    pub(crate) fn review_uplink(&self, links: &[Arc<Link>], now: Timestamp) {
+    pub(crate) fn review_uplink(&self, links: impl FnOnce() -> Vec<Arc<Link>>, now: Timestamp) {
         let is_private = self.verdicts.lock().conclusion().reachability == Reachability::Private;
         let is_cut_off = self.outage.lock().is_cut_off;
         if !is_private && !is_cut_off && !self.config.is_metered {
@@ -235,6 +235,7 @@ impl Paths {
                 && self.distance_to(link) > Distance::OnLink
                 && !self.is_private_member(link.id)
         };
+        let links = links();
         let uplinks: Vec<_> = links.iter().filter(is_uplink).collect();
         let mut outage = self.outage.lock();
         if uplinks.is_empty() {

@@ -153,7 +153,7 @@ impl Inner {
         let links = self.pool.lock().all();
         let legs: Vec<_> = links.iter().filter(|link| link.path.leg().is_some()).cloned().collect();
         let conclusion = self.paths.verdicts.lock().conclusion();
-        self.paths.review_uplink(&links, now);
+        self.paths.review_uplink(|| links.clone(), now);
         self.test_reachability(&legs);
         self.choose_relays(&legs, conclusion.relays_at);
         self.hold_legs(&links, conclusion.relays_at.is_some());
