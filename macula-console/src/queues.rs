@@ -45,13 +45,16 @@ pub(crate) struct HistoryParams {
     until: Option<String>,
 }
 
-pub(crate) async fn history(request: Request, Query(params): Query<HistoryParams>) -> Document<api::History> {
+pub(crate) async fn history(
+    request: Request,
+    Query(params): Query<HistoryParams>,
+) -> Document<api::HistoryPage> {
     let HistoryParams { name, realm, from, pattern, since, until } = params;
     let query = macula_http::history::query(pattern.as_deref(), since.as_deref(), until.as_deref())?;
     let page = log(&request, &name, realm.as_deref())?.history(&query, LogOffset(from)).await?;
     let spelling = request.node.operator().spelling();
     let entries = page.entries.iter().map(|found| entry(found, spelling)).collect();
-    json(api::History { entries, next: page.next.0, end: page.end.0, first: page.first.0 })
+    json(api::HistoryPage { entries, next: page.next.0, end: page.end.0, first: page.first.0 })
 }
 
 pub(crate) async fn captures(

@@ -183,8 +183,9 @@ pub enum ServeEvent {
 }
 
 /// Response to `GET /v1/logs/history`.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct History {
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "History")]
+pub struct HistoryPage {
     /// The matching entries, in the order of the log. There may be none even if more follow.
     pub entries: Vec<LogEntry>,
     /// The parameter `from` for the next page.
@@ -194,4 +195,15 @@ pub struct History {
     /// The oldest retained offset. If `from` is lower, the entries in between have been deleted.
     #[serde(default)]
     pub first: u64,
+}
+
+/// A [`HistoryPage`] without its oldest retained offset.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct History {
+    /// The matching entries, in the order of the log. There may be none even if more follow.
+    pub entries: Vec<LogEntry>,
+    /// The parameter `from` for the next page.
+    pub next: u64,
+    /// The end of the log. There are more pages while `next` is lower.
+    pub end: u64,
 }

@@ -3,7 +3,7 @@
 use macula::pubsub::UnixMillis;
 use macula::pubsub::spelling::canonical;
 use macula_console::api::latest::LogEntry;
-use macula_console::api::{CSV_HEADER, History, MessageTime, csv_row, format_time};
+use macula_console::api::{CSV_HEADER, HistoryPage, MessageTime, csv_row, format_time};
 use serde::Serialize;
 
 use super::messages::{query, shown};
@@ -30,7 +30,7 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
             output::say(&format!("note: {note}"));
         }
     }
-    let mut page: History = client.get(&path).await?;
+    let mut page: HistoryPage = client.get(&path).await?;
     // A fast writer must not keep the command running.
     let end = page.end;
     let mut table = output::Pages::default();
