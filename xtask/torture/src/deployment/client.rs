@@ -2,7 +2,6 @@
 
 use std::cell::RefMut;
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::pending;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,8 +27,9 @@ use crate::sessions::session::{
 };
 
 const MESSAGE_EXPIRY: u8 = 0x02;
-const SESSION_TAKEN_OVER: u8 = 0x8e;
 const IN_FLIGHT_MAX: usize = 10;
+/// Number of consecutive short connections after which a client gives up.
+const DISCONNECTS_MAX: usize = 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
@@ -107,6 +107,12 @@ impl Client {
             self.note(format_args!("is disconnected: {ending:?}"));
             self.connection().period.end = now();
             self.connection().ending = Some(ending);
+            if self.is_always_disconnected() {
+                let place = self.world.hosts[self.host].place;
+                return self
+                    .world
+                    .fail(format!("{}@{place} is disconnected again and again", self.role.name()));
+            }
             let absence = match (ending, self.role) {
                 (Ending::Closed, _) => RECONNECT_DELAY,
                 (_, Role::Valve) => self.millis(5_000..20_000),
@@ -114,6 +120,16 @@ impl Client {
             };
             sleep(absence).await;
         }
+    }
+
+    /// Returns whether gateways have ended all recent connections at once. Continuing would make the run take minutes.
+    fn is_always_disconnected(&self) -> bool {
+        let history = self.world.history.borrow();
+        let is_cut_short = |it: &&Connection| {
+            it.ending == Some(Ending::Closed) && it.period.end - it.period.start < 3 * RECONNECT_DELAY
+        };
+        history.clients[self.index].connections.iter().rev().take_while(is_cut_short).count()
+            >= DISCONNECTS_MAX
     }
 
     /// Runs one connection. Returns `None` if the gateway ends it.
@@ -250,12 +266,6 @@ impl Client {
         }
         let (_, body) = split_varint(&packet[1..])?;
         match (packet[0], body) {
-            (DISCONNECT, [SESSION_TAKEN_OVER, ..]) => {
-                let place = self.world.hosts[self.host].place;
-                self.world.fail(format!("{}@{place} was taken over from another site", self.role.name()));
-                // The two clients would take the session from each other for the rest of the run.
-                return pending().await;
-            }
             (first @ (PUBACK | PUBREC | PUBCOMP), [high, low, rest @ ..]) => {
                 let index = *self.in_flight.iter().find(|it| packet_id(**it) == [*high, *low])?;
                 let is_refused = rest.first().is_some_and(|reason| *reason >= FAILURE);
