@@ -71,14 +71,18 @@ fn check_connections(findings: &mut Findings<'_>, client: &ClientRecord) {
 }
 
 /// Returns whether a client with a will has connected while the two gateways of its site were meeting again, and was
-/// disconnected a minute later. One of them must have had a wrong clock at the time.
+/// disconnected a minute later. One of them must have had a wrong clock at some time while they were apart.
 fn has_misdated_will(history: &History, client: &ClientRecord, connection: Range<Duration>) -> bool {
     let Range { start, end } = connection;
     let mut hosts = [client.host].into_iter().chain(history.partner(client.host));
+    let was_wrong_while_apart = |host| {
+        let wrong =
+            history.during(host, Duration::ZERO..start).filter(|it| it.condition == Condition::WrongClock);
+        wrong.map(|it| it.period.end.min(start)).any(|until| history.stay_apart(client.host, until..start))
+    };
     client.role == Role::Sensor
         && WILL_CHECK_DELAY.contains(&end.saturating_sub(start))
-        && history.is_apart_from_partner(client.host, start)
-        && hosts.any(|host| history.had(host, start..start, |it| it == Condition::WrongClock))
+        && hosts.any(was_wrong_while_apart)
 }
 
 /// Returns whether a subscriber's gateway has reported a gap that a restore explains.

@@ -35,6 +35,12 @@ impl History {
         self.partner(host).is_some_and(|partner| self.transferred(host, partner, at) > at + TRANSFER_TIME)
     }
 
+    /// Like [`is_apart_from_partner`](Self::is_apart_from_partner), for a whole period.
+    pub(super) fn stay_apart(&self, host: HostIndex, period: Range<Duration>) -> bool {
+        let is_late = |partner| self.transferred(host, partner, period.start) > period.end + TRANSFER_TIME;
+        self.partner(host).is_some_and(is_late)
+    }
+
     /// Returns whether a client may see a message and subscribes to its topic.
     pub(super) fn wants(&self, client: &ClientRecord, message: &Message) -> bool {
         let is_own = self.places[client.host].site == message.site;
