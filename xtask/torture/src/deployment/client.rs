@@ -28,8 +28,6 @@ use crate::sessions::session::{
 
 const MESSAGE_EXPIRY: u8 = 0x02;
 const IN_FLIGHT_MAX: usize = 10;
-/// Number of consecutive short connections after which a client gives up.
-const DISCONNECTS_MAX: usize = 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
@@ -107,29 +105,15 @@ impl Client {
             self.note(format_args!("is disconnected: {ending:?}"));
             self.connection().period.end = now();
             self.connection().ending = Some(ending);
-            if self.is_always_disconnected() {
-                let place = self.world.hosts[self.host].place;
-                return self
-                    .world
-                    .fail(format!("{}@{place} is disconnected again and again", self.role.name()));
-            }
             let absence = match (ending, self.role) {
+                // Two sites in one scope take each other's sessions, which would make the run take minutes.
+                (Ending::Closed, _) if self.world.has_bug(PlantedBug::WrongScope) => 20 * RECONNECT_DELAY,
                 (Ending::Closed, _) => RECONNECT_DELAY,
                 (_, Role::Valve) => self.millis(5_000..20_000),
                 _ => self.millis(1_000..5_000),
             };
             sleep(absence).await;
         }
-    }
-
-    /// Returns whether gateways have ended all recent connections at once. Continuing would make the run take minutes.
-    fn is_always_disconnected(&self) -> bool {
-        let history = self.world.history.borrow();
-        let is_cut_short = |it: &&Connection| {
-            it.ending == Some(Ending::Closed) && it.period.end - it.period.start < 3 * RECONNECT_DELAY
-        };
-        history.clients[self.index].connections.iter().rev().take_while(is_cut_short).count()
-            >= DISCONNECTS_MAX
     }
 
     /// Runs one connection. Returns `None` if the gateway ends it.
