@@ -32,7 +32,7 @@ impl History {
 
     /// Returns whether a host's site has another node, and a fault keeps the two from exchanging messages at a time.
     pub(super) fn is_apart_from_partner(&self, host: HostIndex, at: Duration) -> bool {
-        self.partner(host).is_some_and(|partner| self.transferred(host, partner, at) > at + TRANSFER_TIME)
+        self.stay_apart(host, at..at)
     }
 
     /// Like [`is_apart_from_partner`](Self::is_apart_from_partner), for a whole period.
