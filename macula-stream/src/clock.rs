@@ -150,20 +150,19 @@ impl MessageClock {
         Some(timeline.compare(timer, UnixMillis(reference), delay))
     }
 
-    /// Like [`compare`](Self::compare), for a peer that may get no messages. A node that goes by the clock of another
-    /// connected peer continues to do so.
-    pub(crate) fn observe(&self, peer: NodeId, reference: u64, delay: Duration) {
+    /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so.
+    pub(crate) fn observe(&self, peer: NodeId, reference: u64, delay: Duration) -> Option<PeerClock> {
         {
             let (timeline, timer) = self.advance();
             let mut peers = self.peers();
             let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
-            let is_vindicated =
-                timeline.is_vindicated_by(PeerClock::new(timer, UnixMillis(reference), delay));
-            if reference > 0 && has_source && timeline.is_borrowed() && !is_vindicated {
-                return peers.record(peer, difference(UnixMillis(reference), timer), delay);
+            let clock = PeerClock::new(timer, UnixMillis(reference), delay);
+            if reference > 0 && has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock) {
+                peers.record(peer, difference(UnixMillis(reference), timer), delay);
+                return Some(clock);
             }
         }
-        self.compare(peer, reference, delay);
+        self.compare(peer, reference, delay)
     }
 
     /// Returns the milliseconds by which a peer's trusted clock is ahead. The value changes only if a clock does.

@@ -20,6 +20,7 @@ use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
 use crate::access::ReadRights;
 use crate::attached::OutgoingStream;
+use crate::boundary::Side;
 use crate::message::may_expire;
 use crate::service::Shared;
 use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
@@ -189,8 +190,12 @@ impl<T: Transport> Forwarder<T> {
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
-        route.recipient =
-            Recipient::Peer(self.shared.message_clock.compare(route.node, unix_ms, opened.elapsed()));
+        let clock = &self.shared.message_clock;
+        route.recipient = Recipient::Peer(match self.shared.matcher.boundary.side_of(&route.node) {
+            // Another board of the site must not replace the server's clock.
+            Side::Scope => clock.observe(route.node, unix_ms, opened.elapsed()),
+            Side::Mesh => clock.compare(route.node, unix_ms, opened.elapsed()),
+        });
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
         *is_reopened = !*is_reopened && route.opened_at.elapsed() > OPENING_DELAY_MAX;

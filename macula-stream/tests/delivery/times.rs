@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_core::Stream as _;
 use macula_proto::{Realm, UnixMillis};
-use macula_pubsub::{Message, Payload};
+use macula_pubsub::{Message, Payload, Scope, ScopeRules};
 use macula_stream::expiry::{self, LIFETIME};
 use macula_stream::{ClockTrust, Delivery, DurableSubscription, WallClock};
 use macula_testkit::in_time;
@@ -121,6 +121,32 @@ async fn a_connected_board_notices_that_the_server_was_corrected() {
         assert!(!time.is_uncertain);
         assert!(time.at.0.abs_diff(truth.now().0) < 1_000, "{time:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_board_keeps_the_servers_time_when_it_forwards_to_a_wrong_neighbour() {
+    let truth = clock(NOW, ClockTrust::Likely);
+    let mut mesh = Mesh::new(5);
+    mesh.wall_clock = Some(truth.clone());
+    let mut archive = subscribe(&mesh.start(1), "archive", "meter").await;
+    let scope =
+        Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+    (2..=3).for_each(|n| scope.set_member(id(n), true));
+    mesh.scope = Some(Arc::new(scope));
+    mesh.wall_clock = Some(clock(0, ClockTrust::Unknown));
+    let board = mesh.start(2);
+    mesh.connect(2, 1).await;
+    publish(&board, "meter", "before").await.unwrap();
+    next(&mut archive).await;
+
+    mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Likely));
+    let mut lights = subscribe(&mesh.start(3), "lights", "sites.van.door").await;
+    mesh.connect(2, 3).await;
+    publish(&board, "sites.van.door", "open").await.unwrap();
+    next(&mut lights).await;
+    publish(&board, "meter", "after").await.unwrap();
+    let time = next(&mut archive).await.time.unwrap();
+    assert!(!time.is_uncertain && time.at.0.abs_diff(truth.now().0) < 1_000, "{time:?}");
 }
 
 #[tokio::test(start_paused = true)]
