@@ -84,6 +84,7 @@ struct Shared<M> {
     logged_peers: AtomicUsize,
     /// Whether a seed resolved to the local node.
     is_own_seed: AtomicBool,
+    is_muted: AtomicBool,
     /// The seeds that have answered in this run, each with its node. That may be the local one.
     answered: Mutex<Vec<(Seed, NodeId)>>,
     /// Files whose last save failed.
@@ -139,6 +140,7 @@ impl<M: Mesh> Joiner<M> {
             has_left: AtomicBool::new(false),
             cancel_attempts: Mutex::default(),
             logged_peers: AtomicUsize::new(0),
+            is_muted: AtomicBool::new(false),
             is_own_seed: AtomicBool::new(false),
             answered: Mutex::default(),
             unsaved: Mutex::default(),
@@ -146,6 +148,11 @@ impl<M: Mesh> Joiner<M> {
             anchors: Mutex::default(),
         };
         Self { sources, shared: Arc::new(shared) }
+    }
+
+    /// Stops logging failed attempts, for a node that cannot connect before its next start.
+    pub fn mute(&self) {
+        self.shared.is_muted.store(true, Ordering::Relaxed);
     }
 
     /// Returns the mesh that this joiner acts on.
@@ -544,8 +551,8 @@ impl<M: Mesh> Joiner<M> {
     }
 
     fn report_failure(&self, plan: &BootstrapPlan, target: &BootstrapTarget, error: &JoinError) {
-        let Shared { events, progress, is_own_seed, .. } = &*self.shared;
-        let is_news = self.shared.history.lock().is_news(target, error);
+        let Shared { events, progress, is_own_seed, is_muted, .. } = &*self.shared;
+        let is_news = self.shared.history.lock().is_news(target, error) && !is_muted.load(Ordering::Relaxed);
         if matches!(target, BootstrapTarget::Nearby(_)) {
             // A node discovered by multicast may simply belong to another mesh, so do not log a warning.
             if is_news {

@@ -27,6 +27,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -129,6 +130,7 @@ pub(crate) struct Inner {
     pub(crate) realm: Realm,
     pub(crate) ledger: ArcSwap<ConfigLedger>,
     pub(crate) restart: OnceLock<restart::RestartHook>,
+    pub(crate) is_restarting: AtomicBool,
     /// Serialises changes of `config` and `ledger`.
     pub(crate) config_lock: Mutex<()>,
     pub(crate) discovery: Arc<Discovery>,

@@ -149,6 +149,8 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
     succeeds(&user, "approve van");
     wait_for_settings(&user, &[("current", 1)]);
     wait_for_entries(&user, "readings", "early-reading", 1);
+    let log = user.wait_for_log("van", "shut down");
+    assert!(!log.contains("could not join") && !log.contains("undelivered messages"), "{log}");
     wait_for_entries(&user, "audit", "board_decided", 1);
     wait_for_entries(&user, "audit", "PUT /v1/assignment", 1);
     user.json(&["--node", "van", "config", "set", "rpc.default_timeout", "7s"]);

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use macula_proto::report;
 use macula_transport::BindError;
@@ -71,6 +72,7 @@ impl Operator<'_> {
     pub fn restart(self) -> Result<(), String> {
         let embedded = "it is part of a program other than `macula_ctl start`, so restart that program";
         self.node.inner.restart.get().ok_or(embedded)?()?;
+        self.node.inner.is_restarting.store(true, Ordering::Relaxed);
         report!(self.node.inner.core.events, Info, "node_restarting", "restarting");
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Graceful shutdown of a node.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use macula_proto::report;
@@ -105,7 +106,7 @@ pub(crate) async fn shutdown(node: &Node) {
         .run()
         .await;
     let messages: u64 = node.operator().undelivered().iter().map(|undelivered| undelivered.messages).sum();
-    if messages > 0 && core.durable.is_persistent() {
+    if messages > 0 && core.durable.is_persistent() && !inner.is_restarting.load(Ordering::Relaxed) {
         tracing::warn!(messages, "only this node's data directory has some undelivered messages, so keep it");
     }
     report!(inner.core.events, Info, "node_stopped", "shut down");

@@ -306,6 +306,7 @@ fn open(
         signer,
         ledger: ArcSwap::from_pointee(ledger),
         restart: OnceLock::new(),
+        is_restarting: Default::default(),
         enrolment_wait: Mutex::default(),
         config_lock: Mutex::new(()),
         realm: config.node.realms.first().cloned().unwrap_or_default(),
@@ -385,6 +386,10 @@ fn discovery(
     let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds, files, seed);
     discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
     discovery.nearby = MulticastPeers::new(config.bootstrap.multicast && !is_isolated);
+    if enrolment::is_deferred(config, data) {
+        // The enrolment reports its own failures.
+        discovery.mute();
+    }
     Arc::new(discovery)
 }
 

@@ -36,7 +36,8 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
             false => Finding::ok(CONFIG, setting.message),
         });
     }
-    if core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {
+    let is_enrolling = node.inner.enrolment_wait.lock().is_some();
+    if !is_enrolling && core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {
         let message = |key| format!("`{key}` has no effect in an open mesh");
         if !config.forward.services.is_empty() {
             let advice = "close the mesh; see `macula_ctl mesh --help`";

@@ -79,6 +79,10 @@ impl Discovery {
         Self { joiner, started: Instant::now() }
     }
 
+    pub(crate) fn mute(&self) {
+        self.joiner.mute();
+    }
+
     pub(crate) fn core(&self) -> &Core {
         &self.joiner.mesh().core
     }
