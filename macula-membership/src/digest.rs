@@ -38,7 +38,8 @@ pub(crate) fn answer_buckets(
     restored: &[u64; BUCKETS],
     replies: &mut Vec<SyncMessage>,
 ) {
-    let mine = topology.roster().buckets();
+    let view = topology.view_of(&from);
+    let mine = topology.roster().buckets_in(view);
     let mut digests: [Option<BucketDigest>; BUCKETS] = std::array::from_fn(|bucket| {
         // The peer is not asked for the members that this node's own next sync restores.
         let complete = restored[bucket] != theirs[bucket] || bucket == usize::from(bucket_of(&from));
@@ -47,6 +48,9 @@ pub(crate) fn answer_buckets(
     });
     for entry in topology.roster().iter().filter(|entry| !topology.presumed_dead().contains(&entry.id())) {
         let Some(digest) = &mut digests[usize::from(entry.bucket())] else { continue };
+        if !topology.is_in_view(view, &entry.id()) {
+            continue;
+        }
         if digest.entries.len() < ENTRIES_PER_PAGE {
             digest.entries.push(digest_of(entry));
         } else {

@@ -15,6 +15,7 @@ use crate::gossip::{GossipQueue, Recipients};
 use crate::message::{Packet, PacketKind, UPDATES_BYTES_MAX, Update};
 use crate::metrics::{KindCounters, SwimMetrics};
 use crate::overlay::Overlay;
+use crate::segment::Segment;
 use crate::topology::Topology;
 use crate::{Accusation, SwimConfig};
 
@@ -38,8 +39,16 @@ pub(crate) struct Disseminator {
     metrics: SwimMetrics,
     sent: KindCounters,
     queue: GossipQueue,
-    /// Updates for the dependants with their sources, oldest first. Beyond `news_max`, the oldest is left to anti-entropy.
-    feed: VecDeque<(Update, Option<NodeId>)>,
+    /// Updates for the dependants, oldest first. Beyond `news_max`, the oldest is left to anti-entropy.
+    feed: VecDeque<FeedItem>,
+}
+
+#[derive(Debug)]
+struct FeedItem {
+    update: Update,
+    source: Option<NodeId>,
+    /// If set, the dependants in other segments do not get the update.
+    audience: Option<Segment>,
 }
 
 impl Disseminator {
@@ -53,7 +62,11 @@ impl Disseminator {
         // A dependant receives the same updates through the feed.
         if !topology.is_dependant(&to) {
             let room = UPDATES_BYTES_MAX.saturating_sub(packet.updates.iter().map(Update::wire_len).sum());
-            self.queue.take(&to, room, recipients(&self.config, topology.overlay()), &mut packet.updates);
+            let mut queued = Vec::new();
+            self.queue.take(&to, room, recipients(&self.config, topology.overlay()), &mut queued);
+            let view = topology.view_of(&to);
+            queued.retain(|update| topology.is_in_view(view, &update.subject()));
+            packet.updates.append(&mut queued);
         }
         self.send_exactly(to, packet, out);
     }
@@ -90,7 +103,7 @@ impl Disseminator {
         out: &mut Effects,
     ) {
         self.feed.clear();
-        self.feed(topology, &leave, None);
+        self.feed(topology, FeedItem { update: leave.clone(), source: None, audience: None });
         self.flush_feed(topology, out);
         self.queue.push(now, leave, None);
     }
@@ -102,7 +115,20 @@ impl Disseminator {
         update: Update,
         source: Option<NodeId>,
     ) {
-        self.feed(topology, &update, source);
+        let audience = topology.segment_of(&update.subject());
+        self.spread_to(audience, topology, now, update, source);
+    }
+
+    /// Like [`spread`](Self::spread), with the result of [`Topology::audience_of`].
+    pub(crate) fn spread_to(
+        &mut self,
+        audience: Option<Segment>,
+        topology: &Topology,
+        now: Timestamp,
+        update: Update,
+        source: Option<NodeId>,
+    ) {
+        self.feed(topology, FeedItem { update: update.clone(), source, audience });
         if self.queue.push(now, update.clone(), source) {
             self.metrics.gossip_dropped.inc();
         }
@@ -154,19 +180,20 @@ impl Disseminator {
         }
     }
 
-    /// Sends the oldest queued updates to every connected dependant.
+    /// Sends the oldest queued updates to every connected dependant that lists their subjects.
     pub(crate) fn flush_feed(&mut self, topology: &Topology, out: &mut Effects) {
         if self.feed.is_empty() {
             return;
         }
-        let recipients: Vec<NodeId> =
-            topology.dependants().filter(|id| topology.links().contains(id)).collect();
+        let connected = topology.dependants().filter(|id| topology.links().contains(id));
+        let recipients: Vec<_> = connected.map(|id| (id, topology.view_of(&id))).collect();
         for _ in 0..PACKETS_MAX {
             let packet = self.take_packet();
-            for to in &recipients {
-                let news =
-                    packet.iter().filter(|(update, source)| *source != Some(*to) && update.subject() != *to);
-                let updates: Vec<Update> = news.map(|(update, _)| update.clone()).collect();
+            for (to, view) in &recipients {
+                let news = packet.iter().filter(|item| {
+                    view.includes(item.audience) && item.source != Some(*to) && item.update.subject() != *to
+                });
+                let updates: Vec<Update> = news.map(|item| item.update.clone()).collect();
                 if !updates.is_empty() {
                     self.send_exactly(*to, Packet::new(PacketKind::Gossip, 0, updates), out);
                 }
@@ -175,26 +202,30 @@ impl Disseminator {
     }
 
     /// Queues an update for this node's dependants. A statement replaces the queued updates about its member.
-    fn feed(&mut self, topology: &Topology, update: &Update, source: Option<NodeId>) {
+    fn feed(&mut self, topology: &Topology, mut item: FeedItem) {
         if topology.dependants().next().is_none() {
             return;
         }
         let pending = &mut self.feed;
-        if let Update::Statement(statement) = update {
-            pending.retain(|(queued, _)| queued.subject() != statement.id());
+        if let Update::Statement(statement) = &item.update {
+            let is_replaced = |queued: &FeedItem| queued.update.subject() == statement.id();
+            if pending.iter().any(|queued| queued.audience != item.audience && is_replaced(queued)) {
+                item.audience = None;
+            }
+            pending.retain(|queued| !is_replaced(queued));
         }
         if pending.len() >= self.config.news_max {
             pending.pop_front();
             self.metrics.gossip_dropped.inc();
         }
-        pending.push_back((update.clone(), source));
+        pending.push_back(item);
     }
 
     /// Removes as many of the oldest updates as fit into a packet.
-    fn take_packet(&mut self) -> Vec<(Update, Option<NodeId>)> {
+    fn take_packet(&mut self) -> Vec<FeedItem> {
         let mut bytes = 0;
-        let fitting = self.feed.iter().take_while(|(update, _)| {
-            bytes += update.wire_len();
+        let fitting = self.feed.iter().take_while(|item| {
+            bytes += item.update.wire_len();
             bytes <= UPDATES_BYTES_MAX
         });
         let count = fitting.count().max(1).min(self.feed.len());

@@ -61,16 +61,16 @@ impl DormantMembers {
     }
 
     /// Returns a restarted hub's members, given the hashes of a dependant that has kept running. Those of a restarted
-    /// one may be as outdated as the hub's.
+    /// one may be as outdated as the hub's, and those of a segment say nothing about the others.
     pub(crate) fn restore_for_dependant(
         &mut self,
         topology: &Topology,
         from: NodeId,
         theirs: &[u64; BUCKETS],
     ) -> Vec<Arc<Statement>> {
-        let Some(dependant) =
-            self.statements.get(&from).filter(|it| it.relays().contains(&topology.me().into()))
-        else {
+        let is_witness =
+            |it: &&Arc<Statement>| it.relays().contains(&topology.me().into()) && it.segment().is_none();
+        let Some(dependant) = self.statements.get(&from).filter(is_witness) else {
             return Vec::new();
         };
         let saved = add_hashes([0; BUCKETS], self.statements.values().filter(|it| it.id() != topology.me()));
@@ -93,7 +93,9 @@ impl DormantMembers {
     /// Encodes the statements that are worth saving. Returns `None` unless some member is private.
     pub(crate) fn export(&self, topology: &Topology) -> Option<Vec<u8>> {
         let live = topology.roster().iter().filter(|entry| entry.state().is_present()).map(Entry::statement);
-        let statements: Vec<_> = live.chain(self.restorable(topology)).collect();
+        // A hub may never restore the member of a segment, and would then keep its statement for ever.
+        let absent = self.restorable(topology).filter(|it| it.segment().is_none());
+        let statements: Vec<_> = live.chain(absent).collect();
         let encoded = statements.iter().flat_map(|it| it.signed().encode_length_delimited_to_vec());
         statements.iter().any(|it| it.is_private()).then(|| encoded.collect())
     }

@@ -147,6 +147,7 @@ mod probe;
 mod queues;
 mod remote_list;
 mod roster;
+mod segment;
 mod shared;
 mod size;
 mod statement;
@@ -179,6 +180,7 @@ pub use message::{BucketDigest, DigestEntry, Packet, PacketKind, SyncMessage, Un
 pub use metrics::{KindLabel, Refused, RefusedLabel, SwimMetrics};
 pub use queues::Queue;
 pub use remote_list::fetch_members;
+pub use segment::{SEGMENT_TAG, Segment, SegmentLookup};
 pub use statement::{Statement, StatementError};
 #[cfg(feature = "testing")]
 pub use static_membership::{StaticHub, StaticMembership};

@@ -19,6 +19,7 @@ use crate::metrics::{KindCounters, SwimMetrics};
 use crate::probe::{ProbeContext, Prober};
 use crate::queues::Queue;
 use crate::roster::Entry;
+use crate::segment::SegmentLookup;
 use crate::statement::Presence;
 use crate::suspicion::{SuspicionTimer, Suspicions, TimeoutScale, mass_suspicion_scale};
 use crate::sync_schedule::{Comparison, SyncSchedule};
@@ -402,6 +403,12 @@ impl Machine {
     /// Limits the members that `voucher` does not vouch for to 256, counting from this call.
     pub fn set_voucher(&mut self, voucher: Voucher) {
         self.unvouched = UnvouchedMembers::new(voucher);
+    }
+
+    /// Limits the list of each private node whose [`SEGMENT_TAG`](crate::SEGMENT_TAG) agrees with `lookup` to that segment
+    /// and the members without one. This applies to the local list too, from which the others are removed as if they had left.
+    pub fn set_segments(&mut self, lookup: SegmentLookup) {
+        self.topology.set_segments(lookup);
     }
 
     /// Announces that this node is leaving, and retries until the responsive neighbours have acknowledged it.

@@ -1,6 +1,6 @@
 //! The member list, indexed by id, with incrementally maintained hashes for anti-entropy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use hashbrown::hash_table::Entry as Slot;
 use macula_proto::{Contact, NodeId, Reachability, Timestamp};
 
 use crate::message::{BUCKETS, UPDATES_BYTES_MAX, UnconfirmedSuspicion, Update};
+use crate::segment::{ListView, Segment};
 use crate::statement::Presence;
 use crate::{Incarnation, Member, MemberState, Statement};
 
@@ -40,6 +41,8 @@ pub(crate) struct Roster {
     indices: HashTable<u32>,
     hash_key: u64,
     buckets: Box<[u64; BUCKETS]>,
+    /// The sum of the members' hashes in each segment, and in none.
+    segment_hashes: BTreeMap<Option<Segment>, u64>,
     present: usize,
     census: Census,
     /// The live and suspected members that support tiers and are not private.
@@ -149,6 +152,7 @@ impl Roster {
             indices,
             hash_key,
             buckets,
+            segment_hashes: BTreeMap::new(),
             present: 0,
             census: Census::default(),
             core: BTreeSet::new(),
@@ -188,6 +192,27 @@ impl Roster {
     /// Returns a hash of all live and suspected members and their incarnations. It is never zero.
     pub(crate) fn list_hash(&self) -> u64 {
         self.buckets.iter().fold(0, |sum: u64, bucket| sum.wrapping_add(*bucket)).max(1)
+    }
+
+    /// Returns the [`list_hash`](Self::list_hash) of a node that keeps `view`.
+    pub(crate) fn list_hash_in(&self, view: ListView) -> u64 {
+        if view == ListView::ALL {
+            return self.list_hash();
+        }
+        let sum = |segment| self.segment_hashes.get(&segment).copied().unwrap_or(0);
+        sum(None).wrapping_add(sum(view.0)).max(1)
+    }
+
+    /// Returns the [`buckets`](Self::buckets) of a node that keeps `view`.
+    pub(crate) fn buckets_in(&self, view: ListView) -> [u64; BUCKETS] {
+        let mut buckets = *self.buckets;
+        if view != ListView::ALL {
+            for entry in self.iter().filter(|entry| !view.includes(entry.statement.segment())) {
+                let bucket = &mut buckets[usize::from(entry.bucket)];
+                *bucket = bucket.wrapping_sub(entry.hash());
+            }
+        }
+        buckets
     }
 
     /// Returns a counter that increases with every change.
@@ -293,6 +318,8 @@ impl Roster {
             return;
         }
         let statement = &entry.statement;
+        let sum = self.segment_hashes.entry(statement.segment()).or_default();
+        *sum = sum.wrapping_add(entry.hash());
         self.present += 1;
         self.census.private += usize::from(statement.is_private());
         self.census.public += usize::from(statement.reachability() == Reachability::Public);
@@ -310,6 +337,11 @@ impl Roster {
             return;
         }
         let statement = &entry.statement;
+        let sum = self.segment_hashes.entry(statement.segment()).or_default();
+        *sum = sum.wrapping_sub(entry.hash());
+        if *sum == 0 {
+            self.segment_hashes.remove(&statement.segment());
+        }
         self.present -= 1;
         self.census.private -= usize::from(statement.is_private());
         self.census.public -= usize::from(statement.reachability() == Reachability::Public);

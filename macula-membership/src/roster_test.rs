@@ -75,7 +75,7 @@ proptest! {
         steps in prop::collection::vec((0u8..6, 0u64..3, 0usize..5), 1..60),
     ) {
         let mut roster = Roster::new(1);
-        let mut model = std::collections::BTreeMap::new();
+        let mut model = BTreeMap::new();
         for (n, incarnation, what) in steps {
             let statement = statement(n, incarnation);
             if let Some(state) = STATES.get(what) {

@@ -19,6 +19,7 @@ use sha2::{Digest, Sha256};
 use crate::config::RINGS_MAX;
 use crate::heartbeat::chosen_heartbeat_interval;
 use crate::member::{TagsError, check_tags};
+use crate::segment::{SEGMENT_TAG, Segment};
 use crate::{Incarnation, TIERS_TAG, Tags};
 
 /// Maximum size of a statement body, enough for eight addresses, the largest tags and the numeric fields.
@@ -34,6 +35,7 @@ pub struct Statement {
     /// Parsed from the tags. The default if the member does not publish it.
     network: NetworkInfo,
     supports_tiers: bool,
+    segment: Option<Segment>,
     signed: wire::Signed,
     verified: AtomicBool,
     positions: OnceLock<[u64; RINGS_MAX]>,
@@ -211,6 +213,11 @@ impl Statement {
         self.supports_tiers
     }
 
+    /// Returns the segment that a private member has named.
+    pub(crate) const fn segment(&self) -> Option<Segment> {
+        self.segment
+    }
+
     /// Returns the interval between the member's heartbeats, if it has chosen one.
     pub(crate) fn heartbeat_interval(&self) -> Option<Duration> {
         chosen_heartbeat_interval(self.presence()?.tags.get(TIERS_TAG)?)
@@ -253,12 +260,15 @@ impl Statement {
         };
         let network = tag(NETWORK_TAG).map(|tag| NetworkInfo::from_tag(tag)).unwrap_or_default();
         let supports_tiers = tag(TIERS_TAG).is_some();
+        let segment =
+            tag(SEGMENT_TAG).filter(|_| network.is_private()).and_then(|tag| Segment::from_tag(tag));
         Self {
             id,
             incarnation,
             content,
             network,
             supports_tiers,
+            segment,
             signed: compact(signed),
             verified,
             positions,

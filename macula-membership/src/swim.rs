@@ -19,6 +19,7 @@ use crate::inbox::{Inbox, Input};
 use crate::machine::{Machine, MachineParts};
 use crate::member::check_tags;
 use crate::metrics::{Refused, SwimMetrics};
+use crate::segment::SegmentLookup;
 use crate::shared::{SEEDS_MAX, Shared, Snapshot};
 use crate::{
     EventReceiver, Incarnation, Joined, Member, MemberState, Membership, MembershipError, SeedFailure,
@@ -217,6 +218,11 @@ impl<T: Transport> Swim<T> {
     /// prevents a node from filling the member list with fake members.
     pub fn set_voucher(&self, voucher: Voucher) {
         self.shared.with_machine(|machine, _, _| machine.set_voucher(voucher));
+    }
+
+    /// Hides the private members of different segments from each other. See [`Machine::set_segments`].
+    pub fn set_segments(&self, lookup: SegmentLookup) {
+        self.shared.with_machine(|machine, _, _| machine.set_segments(lookup));
     }
 
     /// Returns the contact of another process that uses this node's key, if one sent a statement in the last

@@ -41,17 +41,23 @@ impl Machine {
             }
             SyncMessage::Digest { buckets, last } => {
                 let returning = self.on_return(now, from, buckets);
-                let (mut lacking, wants) = self.compare_digest(now, buckets, out);
+                let (mut lacking, wants) = self.compare_digest(now, from, buckets, out);
                 lacking.extend(returning);
                 exchange(lacking, &wants, *last, replies);
             }
             SyncMessage::Exchange { updates, wants, last } => {
                 self.merge(now, from, updates, out);
-                let mut updates = Vec::new();
-                for entry in wants.iter().filter_map(|id| self.topology.roster().get(id)) {
-                    updates_about(&self.topology, entry, &mut updates);
+                // The peer has missed the statements with which these members left its view.
+                let view = self.topology.view_of(&from);
+                let hidden =
+                    updates.iter().map(Update::subject).filter(|id| !self.topology.is_in_view(view, id));
+                let mut answers = Vec::new();
+                for entry in
+                    hidden.chain(wants.iter().copied()).filter_map(|id| self.topology.roster().get(&id))
+                {
+                    updates_about(&self.topology, entry, &mut answers);
                 }
-                supply(updates, *last, replies);
+                supply(answers, *last, replies);
             }
             SyncMessage::Supply { updates, .. } => self.merge(now, from, updates, out),
         }
@@ -109,6 +115,7 @@ impl Machine {
     fn compare_digest(
         &mut self,
         now: Timestamp,
+        from: NodeId,
         buckets: &[BucketDigest],
         out: &mut Effects,
     ) -> (Vec<Update>, Vec<NodeId>) {
@@ -138,8 +145,10 @@ impl Machine {
         }
         wants.sort_unstable();
         wants.dedup();
+        let view = self.topology.view_of(&from);
         for (entry, known) in self.topology.roster().iter().zip(known) {
-            if !known && complete[usize::from(entry.bucket())] && entry.state().is_present() {
+            let is_lacking = !known && complete[usize::from(entry.bucket())] && entry.state().is_present();
+            if is_lacking && view.includes(entry.statement().segment()) {
                 updates_about(&self.topology, entry, &mut lacking);
             }
         }

@@ -57,6 +57,7 @@ impl Machine {
     }
 
     pub(crate) fn review_tiers(&mut self, now: Timestamp, out: &mut Effects) {
+        self.remove_hidden(now, out);
         for id in self.topology.review_stranding(now) {
             self.mark_dead(now, id, out);
             self.topology.presume_dead(id);
@@ -75,11 +76,8 @@ impl Machine {
     pub(crate) fn send_list_hash(&mut self, to: NodeId, out: &mut Effects) {
         let may_depend = self.state_of(&to).is_none() && self.topology.own().statement().supports_tiers();
         if (self.topology.is_dependant(&to) || may_depend) && self.leaving.is_none() {
-            self.disseminator.send_exactly(
-                to,
-                Packet::new(PacketKind::Gossip, self.topology.roster().list_hash(), Vec::new()),
-                out,
-            );
+            let hash = self.topology.roster().list_hash_in(self.topology.view_of(&to));
+            self.disseminator.send_exactly(to, Packet::new(PacketKind::Gossip, hash, Vec::new()), out);
         }
     }
 

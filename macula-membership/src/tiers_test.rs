@@ -11,6 +11,7 @@ use crate::heartbeat::{
 use crate::machine::MachineParts;
 use crate::machine::tests::{id, receive, sends, with_peer};
 use crate::message::{BucketDigest, DigestEntry, Packet, PacketKind};
+use crate::segment::{SEGMENT_TAG, Segment};
 use crate::statement::Presence;
 use crate::sync_schedule::SyncSchedule;
 use crate::topology::UNTESTED_PERIODS;
@@ -462,4 +463,90 @@ fn stranded_node_uses_each_of_its_direct_paths_within_a_minute() {
         let pinged = sends(&run(&mut machine, &mut now, 55, true));
         assert!(sites.clone().all(|n| pinged.iter().any(|it| (it.0, it.1) == (id(n), PacketKind::Ping))));
     }
+}
+
+/// Returns the segment of a private node. Nodes 1 and 10 share one.
+fn segment(n: u8) -> Segment {
+    Segment::named(&n.max(10).to_string())
+}
+
+fn segment_tags(n: u8, reachability: &str) -> Tags {
+    let mut tags = tags(&format!("{reachability} via={:016x}", IdPrefix::from(id(HUB)).0));
+    tags.insert(SEGMENT_TAG.into(), segment(n).to_string());
+    tags
+}
+
+/// Returns node 1 and its hub, which also lists the members 10 to 29 in their segments.
+fn segment_and_hub() -> (Machine, Machine, Timestamp) {
+    let (mut site, mut now) = with_peer(&[HUB]);
+    let mut hub = restarted_hub(now);
+    let assigned: Vec<_> = (10..30).chain([1]).map(|n| (id(n), segment(n))).collect();
+    let lookup = Arc::new(move |node: &NodeId| assigned.iter().find(|it| it.0 == *node).map(|it| it.1));
+    site.set_segments(lookup.clone());
+    hub.set_segments(lookup);
+    site.set_tags(now, segment_tags(1, "private"), &mut Effects::new()).unwrap();
+    hub.set_tags(now, tags("public relay"), &mut Effects::new()).unwrap();
+    receive(&mut hub, now, (10..30).map(|n| alive(n, 6, segment_tags(n, "private"))).collect());
+    hub.on_link_up(now, id(1), &mut Effects::new());
+    assert!(sync(now, &mut site, &mut hub) <= 5);
+    run(&mut hub, &mut now, 2, true);
+    (site, hub, now)
+}
+
+/// Passes the hub's packets of the next two seconds to node 1, and returns the subjects of their updates.
+fn feed(hub: &mut Machine, site: &mut Machine, now: &mut Timestamp) -> Vec<NodeId> {
+    let mut subjects = Vec::new();
+    for effect in run(hub, now, 2, true) {
+        if let Effect::Send { to, packet } = effect
+            && to == site.id()
+        {
+            subjects.extend(packet.updates.iter().map(Update::subject));
+            site.on_packet(*now, hub.id(), &packet, &mut Effects::new());
+        }
+    }
+    site.review_tiers(*now, &mut Effects::new());
+    subjects
+}
+
+#[test]
+fn segment_hears_only_of_its_own_members_and_of_those_without_one() {
+    let (mut site, mut hub, mut now) = segment_and_hub();
+    assert_eq!((site.members_len(), hub.members_len()), (3, 22));
+    receive(&mut hub, now, (10..30).map(|n| alive(n, 7, segment_tags(n, "private"))).collect());
+    receive(&mut hub, now, vec![alive(40, 1, tags("private"))]);
+    hub.accuse(now, id(11), &mut Effects::new());
+    assert_eq!(feed(&mut hub, &mut site, &mut now), [id(10), id(40)]);
+
+    let mut out = Effects::new();
+    hub.send_list_hash(id(1), &mut out);
+    assert_eq!(sends(&out), [(id(1), PacketKind::Gossip, site.topology.roster().list_hash())]);
+    assert_eq!(sync(now, &mut site, &mut hub), 0);
+    assert!(sync(now, &mut hub, &mut site) <= site.members_len());
+}
+
+#[test]
+fn member_of_another_segment_is_listed_only_while_it_is_not_private() {
+    for is_feed_lost in [false, true] {
+        let (mut site, mut hub, mut now) = segment_and_hub();
+        receive(&mut hub, now, vec![alive(11, 7, segment_tags(11, "public"))]);
+        feed(&mut hub, &mut site, &mut now);
+        assert_eq!(site.state_of(&id(11)), Some(MemberState::Alive));
+
+        receive(&mut hub, now, [8, 9].map(|it| alive(11, it, segment_tags(11, "private"))).into());
+        if is_feed_lost {
+            run(&mut hub, &mut now, 2, true);
+            sync(now, &mut site, &mut hub);
+        }
+        feed(&mut hub, &mut site, &mut now);
+        assert_eq!(site.state_of(&id(11)), None, "{is_feed_lost}");
+    }
+}
+
+#[test]
+fn tag_alone_limits_no_list() {
+    let (mut site, mut hub, now) = segment_and_hub();
+    site.set_segments(Arc::new(|_: &NodeId| None));
+    hub.set_segments(Arc::new(|_: &NodeId| None));
+    sync(now, &mut site, &mut hub);
+    assert_eq!(site.members_len(), 22);
 }

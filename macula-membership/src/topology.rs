@@ -23,6 +23,7 @@ use macula_proto::{IdPrefix, NodeId, Reachability, Timestamp};
 use crate::heartbeat::{HEARTBEAT_PERIODS, METERED_HEARTBEAT_PERIODS};
 use crate::overlay::{Overlay, Scope, is_monitor, monitors};
 use crate::roster::{Entry, Roster};
+use crate::segment::{AssignedSegments, ListView, Segment, SegmentLookup};
 use crate::statement::positions;
 use crate::suspicion::TimeoutBounds;
 use crate::{MemberState, Statement, SwimConfig};
@@ -58,6 +59,7 @@ pub(crate) struct Topology {
     links: BTreeSet<NodeId>,
     overlay: Overlay,
     tiers: Tiers,
+    segments: AssignedSegments,
 }
 
 /// The outcome of [`Topology::review`].
@@ -78,6 +80,7 @@ impl Topology {
             links: BTreeSet::new(),
             overlay,
             tiers: Tiers::default(),
+            segments: AssignedSegments::default(),
         }
     }
 
@@ -143,6 +146,41 @@ impl Topology {
     pub(crate) fn is_tiered(&self) -> bool {
         let census = self.roster.census();
         census.private > 0 && census.untiered == 0 && !(self.tiers.lacks_core && self.is_core_untested())
+    }
+
+    pub(crate) fn set_segments(&mut self, lookup: SegmentLookup) {
+        self.segments = AssignedSegments(Some(lookup));
+    }
+
+    /// Returns the segment that `id` has named, or the assigned one if it has left or has yet to join.
+    pub(crate) fn segment_of(&self, id: &NodeId) -> Option<Segment> {
+        match self.roster.get(id).map(Entry::statement).filter(|it| it.presence().is_some()) {
+            Some(statement) => statement.segment(),
+            None => self.segments.of(id),
+        }
+    }
+
+    /// Returns the part of the member list that `id` keeps.
+    pub(crate) fn view_of(&self, id: &NodeId) -> ListView {
+        if !self.is_tiered() {
+            return ListView::ALL;
+        }
+        ListView(self.segment_of(id).filter(|named| self.segments.of(id) == Some(*named)))
+    }
+
+    pub(crate) fn is_in_view(&self, view: ListView, id: &NodeId) -> bool {
+        view == ListView::ALL || view.includes(self.segment_of(id))
+    }
+
+    /// Returns the only segment that needs a statement which is about to be applied. All need one with which a member
+    /// enters a segment or leaves it.
+    pub(crate) fn audience_of(&self, statement: &Statement) -> Option<Segment> {
+        let id = statement.id();
+        if statement.presence().is_none() {
+            return self.segment_of(&id);
+        }
+        let listed = self.roster.get(&id).filter(|entry| entry.state().is_present());
+        statement.segment().filter(|new| listed.is_none_or(|entry| entry.statement().segment() == Some(*new)))
     }
 
     /// Returns whether `id` names this node as its relay, but has not connected since this node started. It cannot be

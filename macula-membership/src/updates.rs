@@ -12,6 +12,7 @@ use crate::machine::Machine;
 use crate::message::{Packet, PacketKind, Update};
 use crate::metrics::Refused;
 use crate::roster::Entry;
+use crate::segment::ListView;
 use crate::{Accusation, Event, Incarnation, Member, MemberState, Statement};
 
 /// Maximum number of refutations by this node within the minimum suspicion timeout.
@@ -95,6 +96,9 @@ impl Machine {
                 Ordering::Greater => {}
             }
         }
+        if known.is_none() && !self.topology.view_of(&self.me).includes(statement.segment()) {
+            return;
+        }
         let full = known.is_none() && self.topology.roster().len() >= self.config.members_max;
         if full && !self.lost.has_tombstones() {
             self.metrics.refuse(Refused::MembersFull);
@@ -110,12 +114,14 @@ impl Machine {
             self.metrics.refuse(Refused::MembersFull);
             return;
         }
+        let audience = self.topology.audience_of(statement);
         match statement.presence() {
             Some(_) => self.apply_alive(now, statement, out),
             None => self.apply_leave(now, statement, out),
         }
         if spread {
-            self.disseminator.spread(&self.topology, now, Update::Statement(statement.clone()), source);
+            let update = Update::Statement(statement.clone());
+            self.disseminator.spread_to(audience, &self.topology, now, update, source);
         }
     }
 
@@ -380,6 +386,27 @@ impl Machine {
         if let Some(member) = was_present.and_then(Entry::member) {
             self.metrics.left.inc();
             out.push(Effect::Event(Event::Left(Member { state: MemberState::Left, since: now, ..member })));
+        }
+    }
+
+    /// Removes the members that have entered another segment, about which no more updates will arrive.
+    pub(crate) fn remove_hidden(&mut self, now: Timestamp, out: &mut Effects) {
+        let view = self.topology.view_of(&self.me);
+        if view == ListView::ALL {
+            return;
+        }
+        let hidden =
+            self.topology.roster().iter().filter(|entry| !view.includes(entry.statement().segment()));
+        for member in hidden.filter_map(Entry::member).collect::<Vec<_>>() {
+            self.topology.roster_mut().remove(&member.id());
+            self.stop_tracking(now, member.id());
+            if member.state.is_present() {
+                out.push(Effect::Event(Event::Left(Member {
+                    state: MemberState::Left,
+                    since: now,
+                    ..member
+                })));
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use macula_proto::{Realm, wire};
 use macula_pubsub::{Scope, WhenFull};
 
+use crate::visibility::{AllVisible, Visibility};
 use crate::{LINK_PREFIX, WallClock};
 
 const MIB: u64 = 1024 * 1024;
@@ -36,6 +37,8 @@ pub struct DurableConfig {
     /// The system clock, by which messages are dated. By default, [`Environment::clock`](crate::Environment::clock) is
     /// taken to be right.
     pub wall_clock: Option<Arc<dyn WallClock>>,
+    /// The nodes that learn each subscription. By default, all do.
+    pub visibility: Arc<dyn Visibility>,
 }
 
 /// Location of a node's log.
@@ -84,6 +87,7 @@ impl Default for DurableConfig {
             has_seeds: false,
             scope: None,
             wall_clock: None,
+            visibility: Arc::new(AllVisible),
         }
     }
 }

@@ -70,6 +70,7 @@ mod subscription;
 mod timeline;
 mod unclaimed;
 mod unrouted;
+mod visibility;
 
 pub use backlog::{Backlog, LogUsage, Loss, Parked};
 pub use clock::MeshClock;
@@ -96,3 +97,4 @@ pub use store::MemoryDisk;
 pub use subscription::{Delivery, DurableSubscription, Gap};
 pub use timeline::{ClockTrust, WallClock};
 pub use unrouted::{JoinView, TableSources};
+pub use visibility::Visibility;

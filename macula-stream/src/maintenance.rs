@@ -38,6 +38,7 @@ impl Shared {
         let mut warned = BTreeMap::<ReaderId, Warned>::new();
         warned.extend(self.store.ledger().readers().map(initial));
         let mut generation = None;
+        let mut visibility = self.visibility.generation();
         let mut namesakes = Namesakes::at_start(self);
         let mut next_metrics_tick = 0;
         for tick in 1_u64.. {
@@ -60,7 +61,8 @@ impl Shared {
                 self.message_clock.refresh_trust();
             }
             self.message_clock.tick(&mut self.store.ledger());
-            if self.message_clock.take_news() {
+            let has_revealed = std::mem::replace(&mut visibility, self.visibility.generation()) != visibility;
+            if self.message_clock.take_news() || has_revealed {
                 gossip.compare_with_all();
             }
             let now = self.clock.unix();

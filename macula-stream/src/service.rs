@@ -29,6 +29,7 @@ use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_vers
 use crate::series::SeriesTracker;
 use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
 use crate::unrouted::{JoinView, TableSources, Unrouted};
+use crate::visibility::Visibility;
 use crate::{
     Backlog, DropReason, DurableConfig, DurableError, DurableMetrics, DurableSubscription,
     GATEWAY_SUBSCRIPTION, GroupMessage, Limits, LogUsage, Loss, Outgoing, Recorded, Storage,
@@ -74,6 +75,7 @@ pub(crate) struct Shared {
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) authorizer: Authorizer,
     pub(crate) liveness: Arc<dyn Liveness>,
+    pub(crate) visibility: Arc<dyn Visibility>,
     /// Must be locked before the ledger.
     pub(crate) table: Mutex<Table>,
     /// The [`adoption_versions`] of the directives that have been applied.
@@ -147,6 +149,7 @@ impl<T: Transport> Durable<T> {
             authorizer: Authorizer::new(transport.local().id, gate.clone()),
             gate,
             liveness,
+            visibility: config.visibility,
             adoption_versions: watch::Sender::new(adoption_versions(&table)),
             table: Mutex::new(table),
             store,
@@ -712,6 +715,14 @@ impl<T: Transport> Durable<T> {
     /// immediately if that exchange is not in progress.
     pub async fn caught_up(&self, within: Duration) {
         self.gossip.caught_up(within).await;
+    }
+
+    /// Fetches and stores the subscriptions that `peer` shows to this node. Returns `false` if the exchange has failed.
+    pub async fn learn_from(&self, peer: NodeId) -> bool {
+        let is_complete = boxed(self.gossip.compare_now(peer)).await;
+        // A failing disk is reported elsewhere, and the subscriptions apply all the same.
+        let _ = self.shared.store.sync().await;
+        is_complete
     }
 
     /// Returns the backlog of every known subscription, sorted by realm, name and node.

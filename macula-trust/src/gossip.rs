@@ -1,5 +1,5 @@
 //! Certificate gossip, which replicates every node's certificate and the authorities' statements to all
-//! nodes, regardless of realm.
+//! nodes, regardless of realm. Only the [segments](TrustStore::segment_of) of a fleet do not get each other's certificates.
 //!
 //! ```text
 //!   peers ◀── streams, handshakes ──▶ CertificateGossip ──▶ TrustStore ──▶ status(), admission rules
@@ -19,6 +19,7 @@ mod metrics;
 mod notice;
 mod rejection_cache;
 mod scheduler;
+mod segments;
 mod statement;
 mod table;
 mod urgency;
@@ -36,6 +37,7 @@ pub use exchange::{Admission, CertificateGossip};
 pub use file::GossipFile;
 pub use metrics::{NoticeError, NoticeMetrics};
 pub use notice::Notice;
+pub use segments::SegmentChange;
 pub use statement::{Fingerprint, Statement, fingerprint};
 pub use table::{AdmissionRules, Changes, TrustAnchors};
 
@@ -44,6 +46,7 @@ pub use table::{AdmissionRules, Changes, TrustAnchors};
 pub type NoticesFile = GossipFile;
 
 use crate::certificates::holds_key;
+use crate::policy::Policy;
 use crate::unsaved::SaveStatus;
 use crate::{NodeStatus, StatusSource};
 use notice::NoticeHash;
@@ -241,6 +244,11 @@ impl TrustStore {
         self.shared.table.read().expires(id)
     }
 
+    /// Returns the scope in a node's newest known certificate, even if that is revoked.
+    pub fn certified_scope(&self, id: &NodeId) -> Option<String> {
+        self.shared.table.read().scope_of(id).map(String::from)
+    }
+
     /// Returns whether a node's certificate says that it holds the authority's key.
     pub fn is_key_holder(&self, id: &NodeId) -> bool {
         matches!(self.status(id), NodeStatus::Member(claims) if holds_key(&claims))
@@ -286,6 +294,44 @@ impl TrustStore {
         self.shared.table.read().chain(id)
     }
 
+    /// Returns the name of a node's segment, which is its scope. Nodes in different segments need not know of each other.
+    ///
+    /// A node has one if a fleet ticket has admitted it, if the [policy](Self::set_policy) lets it address no other site, and
+    /// if it is not [reachable](Self::set_reachable).
+    pub fn segment_of(&self, id: &NodeId) -> Option<String> {
+        self.shared.table.read().segment_of(id).map(String::from)
+    }
+
+    /// Returns the segment that this node has while it is private. Without a policy, one that confines it is assumed.
+    pub fn expected_segment(&self) -> Option<String> {
+        self.shared.table.read().expected_segment().map(String::from)
+    }
+
+    /// Returns whether two nodes are in different [segments](Self::segment_of).
+    pub fn is_hidden_from(&self, id: &NodeId, peer: &NodeId) -> bool {
+        self.shared.table.read().is_hidden_from(id, peer)
+    }
+
+    /// Returns a counter that increases whenever a node has left its segment.
+    pub fn segment_generation(&self) -> u64 {
+        self.shared.table.read().segments.generation
+    }
+
+    /// Returns what this node would lack if the policy that it has received from `sender` took effect now.
+    pub fn preview_policy(&self, policy: Option<&Policy>, sender: &NodeId) -> SegmentChange {
+        self.shared.table.read().preview_policy(policy, sender)
+    }
+
+    /// Sets the deployed policy that is in force, on which the segments depend.
+    pub fn set_policy(&self, policy: Option<&Policy>) {
+        self.change(|table| table.set_policy(policy));
+    }
+
+    /// Records whether other sites can dial a live member, which then has no segment.
+    pub fn set_reachable(&self, id: NodeId, is_reachable: bool) {
+        self.change(|table| table.set_reachable(id, is_reachable));
+    }
+
     /// Returns the gossip metrics.
     pub fn metrics(&self) -> &NoticeMetrics {
         &self.shared.metrics
@@ -315,7 +361,12 @@ impl TrustStore {
         let taken = self.change(|table| table.accept(unix, notice));
         if let Ok(true) = taken {
             shared.metrics.taken.inc();
-            shared.scheduler.lock().push(now, notice, from);
+            let subject = notice.certified_node();
+            let table = shared.table.read();
+            let needs_it = |peer: &NodeId| {
+                Some(*peer) != from && subject.is_none_or(|id| !table.is_hidden_from(&id, peer))
+            };
+            shared.scheduler.lock().push(now, notice, needs_it);
             shared.wake.notify_one();
         }
         taken
@@ -332,12 +383,14 @@ impl TrustStore {
         let mut table = shared.table.write();
         let before = table.changes();
         let had_no_authority = table.has_no_authority();
+        let segments = table.segments.generation;
         let result = act(&mut table);
         let after = table.changes();
         shared.generation.store(after.statuses + 1, Ordering::Release);
         shared.metrics.known.set(table.len() as i64);
-        if after.authorities != before.authorities {
+        if after.authorities != before.authorities || table.segments.generation != segments {
             shared.scheduler.lock().sync_with_all(shared.clock.now(), had_no_authority);
+            shared.wake.notify_one();
         }
         drop(table);
         if after != before {
@@ -359,6 +412,11 @@ impl StatusSource for TrustStore {
 
     fn is_closed(&self) -> bool {
         Self::is_closed(self)
+    }
+
+    fn may_be_hidden(&self, id: &NodeId) -> bool {
+        let table = self.shared.table.read();
+        table.local_segment().is_some() && table.status(id) == NodeStatus::Unknown
     }
 
     fn authority(&self) -> Option<Fingerprint> {

@@ -6,6 +6,7 @@
 //! docs/reference/policy.md describes the file format.
 
 mod admin;
+mod confinement;
 mod cover;
 mod decision;
 mod denial_log;
@@ -38,8 +39,9 @@ use self::template::{Effect, Template};
 use grant::{Digest, Grant, GrantNumber, Section, Subject, digest};
 
 pub use self::admin::{AdminRefusal, AdminRequest, Consent};
+pub(crate) use self::confinement::Confinement;
 pub use self::decision::{Decision, MatchedRule};
-pub use self::deployed::{DeployError, DeployedPolicy, DeploymentProblem, DeploymentStatus};
+pub use self::deployed::{DeployError, DeployedPolicy, DeploymentProblem, DeploymentStatus, Preparation};
 pub use self::deployment::{DEPLOYED_BYTES_MAX, DeploymentId};
 pub use self::gate::NodeGate;
 pub use self::loader::{PolicyError, PolicyErrors, PolicyLoader};

@@ -33,6 +33,11 @@ pub trait StatusSource: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether a node may be [`Unknown`](NodeStatus::Unknown) only because its certificate is withheld from this one.
+    fn may_be_hidden(&self, _id: &NodeId) -> bool {
+        false
+    }
+
     /// Returns the newest authority of a mesh that its own authority has closed. It identifies that mesh from then on.
     fn authority(&self) -> Option<Fingerprint> {
         None

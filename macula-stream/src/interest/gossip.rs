@@ -1,4 +1,4 @@
-//! Gossip protocol that propagates announcements to all nodes.
+//! Gossip protocol that propagates announcements to all nodes that may [see](crate::Visibility) them.
 //!
 //! A new announcement is pushed to every connected peer, which forwards it before responding. Peers compare
 //! their tables when they connect or after a failed push:
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announcement::Announcement;
 use super::registry::Accepted;
-use super::table::{BUCKETS, Buckets, Table, Versions};
+use super::table::{BUCKETS, Buckets, Table, TableView, Versions};
 use crate::boundary::Side;
 use crate::forward::SessionError;
 use crate::service::Shared;
@@ -205,6 +205,11 @@ impl<T: Transport> Gossip<T> {
         }
     }
 
+    /// Makes one comparison, and returns whether it was completed.
+    pub(crate) async fn compare_now(&self, id: NodeId) -> bool {
+        matches!(timeout(EXCHANGE_TIMEOUT, self.compare(id)).await, Ok(Ok(())))
+    }
+
     async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
         let header = wire::DurableDigest {
             unix_ms: self.shared.message_clock.reference(),
@@ -212,7 +217,7 @@ impl<T: Transport> Gossip<T> {
             uncertainty: self.shared.unrouted.uncertainty(),
             ..Default::default()
         };
-        let opening = opening(&self.shared.table.lock(), header)?;
+        let opening = opening(&self.view(&self.shared.table.lock(), id), header)?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else {
             self.on_compared(id, header.uncertainty, 0);
@@ -221,7 +226,8 @@ impl<T: Transport> Gossip<T> {
         let buckets = covered_buckets(&theirs);
         let (newer, ours) = {
             let table = self.shared.table.lock();
-            (table.newer_than(&versions(&theirs)?, buckets), digest(&table, buckets, 0)?)
+            let view = self.view(&table, id);
+            (view.newer_than(&versions(&theirs)?, buckets), digest(&view, buckets, 0)?)
         };
         send(&mut tx, &newer).await?;
         tx.send(ours).await?;
@@ -230,6 +236,12 @@ impl<T: Transport> Gossip<T> {
         self.push_to_peers(accepted.news, Some(id));
         self.on_compared(id, header.uncertainty, theirs.header::<wire::DurableDigest>()?.uncertainty);
         Ok(())
+    }
+
+    /// Returns the announcements that are hidden neither from this node nor from `peer`.
+    fn view<'t>(&self, table: &'t Table, peer: NodeId) -> TableView<'t> {
+        let visibility = &self.shared.visibility;
+        table.view(|owner| ![peer, self.shared.me].iter().any(|node| visibility.is_hidden_from(owner, node)))
     }
 
     /// Records a comparison in which this node and `peer` have stated these uncertainties.
@@ -265,14 +277,18 @@ impl<T: Transport> Gossip<T> {
             }
             let uncertainty = self.shared.unrouted.uncertainty();
             // The end of the stream would state an uncertainty of zero.
-            if uncertainty > 0 || theirs.sum != self.shared.table.lock().sum() {
-                let buckets = differing_buckets(&self.shared.table.lock(), &first);
-                let ours = digest(&self.shared.table.lock(), buckets, uncertainty)?;
+            if uncertainty > 0 || theirs.sum != self.view(&self.shared.table.lock(), from).sum() {
+                let (buckets, ours) = {
+                    let table = self.shared.table.lock();
+                    let view = self.view(&table, from);
+                    let buckets = differing_buckets(&view, &first);
+                    (buckets, digest(&view, buckets, uncertainty)?)
+                };
                 tx.send(ours).await?;
                 let (accepted, theirs) = self.receive(None, rx).await?;
                 self.push_to_peers(accepted.news, Some(from));
-                let newer =
-                    self.shared.table.lock().newer_than(&theirs.ok_or(SessionError::Protocol)?, buckets);
+                let theirs = theirs.ok_or(SessionError::Protocol)?;
+                let newer = self.view(&self.shared.table.lock(), from).newer_than(&theirs, buckets);
                 send(tx, &newer).await?;
             }
             self.on_compared(from, uncertainty, theirs.uncertainty);
@@ -376,13 +392,18 @@ impl<T: Transport> Gossip<T> {
         drop(peers);
         let mut pushes = Vec::new();
         for id in targets {
+            let is_visible = |it: &Announcement| !self.shared.visibility.is_hidden_from(&it.owner, &id);
+            let announcements = match announcements.iter().filter(|it| is_visible(it)).count() {
+                0 => continue,
+                count if count == announcements.len() => announcements.clone(),
+                _ => announcements.iter().filter(|it| is_visible(it)).cloned().collect(),
+            };
             let Ok(permit) = self.state.pushes.clone().try_acquire_owned() else {
                 self.request_comparison(id);
                 continue;
             };
             let is_overdue = self.begin_push(id);
             let gossip = self.clone();
-            let announcements = announcements.clone();
             let push = tokio::spawn(boxed(async move {
                 if !matches!(timeout(EXCHANGE_TIMEOUT, gossip.push(id, &announcements)).await, Ok(Ok(()))) {
                     gossip.request_comparison(id);
@@ -448,15 +469,15 @@ fn announce(encoded: Vec<u8>) -> Result<Frame, SessionError> {
     Ok(Frame::new(FrameKind::DURABLE_ANNOUNCE, &(), encoded.into())?)
 }
 
-fn opening(table: &Table, header: wire::DurableDigest) -> Result<Frame, SessionError> {
+fn opening(table: &TableView<'_>, header: wire::DurableDigest) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
-    if table.iter().count() > UNBUCKETED_MAX {
+    if table.len() > UNBUCKETED_MAX {
         payload.extend(table.bucket_sums().into_iter().flat_map(u64::to_be_bytes));
     }
     digest_frame(table, header, payload)
 }
 
-fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
+fn differing_buckets(table: &TableView<'_>, opening: &Frame) -> Buckets {
     let (theirs, _) = opening.payload().as_chunks();
     if theirs.len() != BUCKETS {
         return Buckets::ALL;
@@ -466,7 +487,7 @@ fn differing_buckets(table: &Table, opening: &Frame) -> Buckets {
     Buckets(differing.map(|at| 1 << at).sum())
 }
 
-fn digest(table: &Table, buckets: Buckets, uncertainty: u32) -> Result<Frame, SessionError> {
+fn digest(table: &TableView<'_>, buckets: Buckets, uncertainty: u32) -> Result<Frame, SessionError> {
     let mut payload = Vec::new();
     for (key, version) in table.versions(buckets) {
         payload.put_u64(key);
@@ -478,7 +499,11 @@ fn digest(table: &Table, buckets: Buckets, uncertainty: u32) -> Result<Frame, Se
     digest_frame(table, wire::DurableDigest { uncertainty, ..Default::default() }, payload)
 }
 
-fn digest_frame(table: &Table, header: wire::DurableDigest, payload: Vec<u8>) -> Result<Frame, SessionError> {
+fn digest_frame(
+    table: &TableView<'_>,
+    header: wire::DurableDigest,
+    payload: Vec<u8>,
+) -> Result<Frame, SessionError> {
     Ok(Frame::new(
         FrameKind::DURABLE_DIGEST,
         &wire::DurableDigest { sum: table.sum(), ..header },

@@ -166,8 +166,22 @@ impl Table {
         removed
     }
 
+    /// Returns the announcements whose owner passes `is_visible`.
+    pub(super) fn view(&self, is_visible: impl Fn(&NodeId) -> bool) -> TableView<'_> {
+        TableView(self.iter().filter(|announcement| is_visible(&announcement.owner)).collect())
+    }
+}
+
+/// The announcements that two nodes compare.
+pub(super) struct TableView<'a>(Vec<&'a Announcement>);
+
+impl TableView<'_> {
+    pub(super) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
     fn within(&self, buckets: Buckets) -> impl Iterator<Item = &Announcement> {
-        self.iter().filter(move |announcement| (buckets.0 >> announcement.bucket()) & 1 == 1)
+        self.0.iter().copied().filter(move |announcement| (buckets.0 >> announcement.bucket()) & 1 == 1)
     }
 
     pub(super) fn versions(&self, buckets: Buckets) -> Versions {
@@ -181,7 +195,7 @@ impl Table {
 
     pub(super) fn bucket_sums(&self) -> [u64; BUCKETS] {
         let mut sums = [0_u64; BUCKETS];
-        for announcement in self.iter() {
+        for announcement in &self.0 {
             // Keys are hashes already, and multiplying by an odd number is a bijection.
             let hash = (announcement.key() | 1).wrapping_mul(announcement.list.version);
             let sum = &mut sums[announcement.bucket()];

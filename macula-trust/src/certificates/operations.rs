@@ -13,7 +13,7 @@ use super::invitations::{FLEET_USES_MAX, Invitation};
 use super::issuer::validity_period;
 use super::site_names::{BoardDecision, WaitingBoard};
 use super::{CertificateManager, Invite, Refused, USES_MAX, enrolment, holds_key};
-use crate::authority::AUTHORITY_ROLE;
+use crate::authority::{AUTHORITY_ROLE, SEGMENT_ROLE};
 use crate::gossip::Statement;
 use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, NodeStatus, Ticket};
@@ -129,6 +129,9 @@ impl CertificateManager {
         let mut claims = Claims { realms: Some(realms), roles: invite.roles };
         if invite.is_authority && !holds_key(&claims) {
             claims.roles.push(AUTHORITY_ROLE.into());
+        }
+        if invite.fleet.is_some() {
+            claims.roles.push(SEGMENT_ROLE.into());
         }
         claims.check()?;
         let local = self.transport.local();

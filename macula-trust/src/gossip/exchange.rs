@@ -103,12 +103,21 @@ struct PeerDigest {
     hashes: BTreeSet<NoticeHash>,
 }
 
+/// The notices that this node compares with a peer.
+struct LocalDigest {
+    sum: u64,
+    hashes: Vec<NoticeHash>,
+    /// Whether none is hidden.
+    is_complete: bool,
+}
+
 impl<T: Transport> CertificateGossip<T> {
     /// Creates the service, and applies the store's current rules to `admission`.
     ///
     /// The caller must drive [`run`](Self::run), and forward the transport's events and mesh streams to
     /// [`on_peer`](Self::on_peer) and [`on_stream`](Self::on_stream).
     pub fn new(transport: T, admission: Arc<dyn Admission>, store: TrustStore) -> Self {
+        store.shared.table.write().segments.local = Some(transport.local().id);
         let exchange = Self { transport, admission, store };
         // The node's own certificate must be in the store before any access check runs for the local node.
         exchange.announce_own_chain();
@@ -209,6 +218,13 @@ impl<T: Transport> CertificateGossip<T> {
         }
     }
 
+    /// Fetches and saves the notices that `peer` shows to this node. Returns `false` if the exchange has failed.
+    pub async fn learn_from(&self, peer: NodeId) -> bool {
+        let is_complete = matches!(timeout(EXCHANGE_TIMEOUT, boxed(self.sync(peer))).await, Ok(Ok(())));
+        self.save().await;
+        is_complete
+    }
+
     /// Returns how long the changes since the last call may stay unsaved, or `None` if there are none.
     fn take_save_delay(&self) -> Option<Duration> {
         let own = self.transport.local().id;
@@ -289,7 +305,7 @@ impl<T: Transport> CertificateGossip<T> {
 
     async fn sync(&self, id: NodeId) -> Result<(), Failure> {
         let shared = &self.store.shared;
-        let sum = shared.table.read().sum();
+        let sum = self.local_digest(&id).sum;
         let (mut tx, mut rx) = self.transport.stream(id, digest(sum, &[], true)?).await?;
         let theirs = self.receive(id, &mut rx).await?;
         if theirs.sum == sum {
@@ -299,7 +315,10 @@ impl<T: Transport> CertificateGossip<T> {
         }
         let (supply, wanted) = {
             let table = shared.table.read();
-            let is_new = |notice: &&Notice| !theirs.hashes.contains(&notice.hash());
+            let hidden = table.hidden_between(&id);
+            let is_new = |notice: &&Notice| {
+                !theirs.hashes.contains(&notice.hash()) && !hidden.contains(&notice.hash())
+            };
             let supply: Vec<Notice> = table.in_order().filter(is_new).cloned().collect();
             (supply, table.lacks(&theirs.hashes))
         };
@@ -318,12 +337,11 @@ impl<T: Transport> CertificateGossip<T> {
             return Ok(tx.finish()?);
         }
         let asked: wire::NoticeDigest = first.header().map_err(|_| Failure::Protocol)?;
-        let (sum, hashes) = {
-            let table = self.store.shared.table.read();
-            (table.sum(), table.hashes())
+        let LocalDigest { sum, hashes, is_complete } = self.local_digest(&from);
+        let missed = match is_complete && asked.sum != sum {
+            true => self.store.shared.table.read().added_since(asked.sum),
+            false => Vec::new(),
         };
-        let missed =
-            if asked.sum == sum { Vec::new() } else { self.store.shared.table.read().added_since(asked.sum) };
         if asked.sum == sum || !missed.is_empty() {
             self.send(tx, &missed).await?;
             send_digest(tx, asked.sum, &[]).await?;
@@ -337,6 +355,15 @@ impl<T: Transport> CertificateGossip<T> {
         };
         self.send(tx, &supply).await?;
         Ok(tx.finish()?)
+    }
+
+    fn local_digest(&self, peer: &NodeId) -> LocalDigest {
+        let table = self.store.shared.table.read();
+        let hidden = table.hidden_between(peer);
+        let mut hashes = table.hashes();
+        hashes.retain(|hash| !hidden.contains(hash));
+        let sum = hidden.iter().fold(table.sum(), |sum, hash| sum ^ hash.0);
+        LocalDigest { sum, hashes, is_complete: hidden.is_empty() }
     }
 
     async fn receive_pushed(&self, from: NodeId, first: Frame, rx: &mut T::Rx) -> Result<(), Failure> {

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use macula_proto::{Domain, Frame, FrameKind, NodeId, Signer, UnixMillis, seal, wire};
-use macula_transport::CertificateDer;
+use macula_transport::{CertificateDer, certificate_key};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
@@ -92,6 +92,12 @@ impl Notice {
 
     pub(crate) const fn frame(&self) -> &Frame {
         &self.frame
+    }
+
+    /// Returns the node that a certificate is for, without verifying it.
+    pub(super) fn certified_node(&self) -> Option<NodeId> {
+        let Ok(Content::Chain(chain)) = self.content() else { return None };
+        chain.first().and_then(certificate_key).map(|key| key.node_id())
     }
 
     pub(super) fn content(&self) -> Result<Content, NoticeError> {

@@ -84,9 +84,14 @@ impl Scheduler {
         self.peers.remove(id);
     }
 
-    /// Queues a notice for all peers except `from`. Returns the number of peers that it was queued for.
-    pub(super) fn push(&mut self, now: Timestamp, notice: &Notice, from: Option<NodeId>) -> usize {
-        let others = self.peers.iter_mut().filter(|(id, peer)| Some(**id) != from && !peer.is_unsupported);
+    /// Queues a notice for the peers that `needs_it` selects. Returns the number of peers that it was queued for.
+    pub(super) fn push(
+        &mut self,
+        now: Timestamp,
+        notice: &Notice,
+        needs_it: impl Fn(&NodeId) -> bool,
+    ) -> usize {
+        let others = self.peers.iter_mut().filter(|(id, peer)| needs_it(id) && !peer.is_unsupported);
         let mut queued = 0;
         for (_, peer) in others {
             if peer.pending.len() < PENDING_MAX {
@@ -107,7 +112,7 @@ impl Scheduler {
         }
     }
 
-    /// Schedules synchronization with all peers after the authorities changed. `is_new` means that this node
+    /// Schedules synchronization with all peers after the authorities or the segments changed. `is_new` means that this node
     /// had no authority before.
     pub(super) fn sync_with_all(&mut self, now: Timestamp, is_new: bool) {
         for peer in self.peers.values_mut().filter(|peer| !peer.is_unsupported) {

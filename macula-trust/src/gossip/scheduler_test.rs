@@ -29,11 +29,11 @@ fn settled() -> Scheduler {
 #[test]
 fn notice_is_pushed_once_to_all_but_its_sender() {
     let mut scheduler = settled();
-    scheduler.push(at(1), &notice(1), Some(id(2)));
+    scheduler.push(at(1), &notice(1), |peer| *peer != id(2));
     // Node 3 sends the notice before this node forwards it.
     scheduler.knows(&id(3), &notice(1));
     assert_eq!(scheduler.next(at(1)), Some((id(1), Exchange::Push(vec![notice(1)]))));
-    scheduler.push(at(1), &notice(2), Some(id(2)));
+    scheduler.push(at(1), &notice(2), |peer| *peer != id(2));
     assert_eq!(scheduler.next(at(1)), Some((id(3), Exchange::Push(vec![notice(2)]))));
     assert_eq!(scheduler.next(at(1)), None, "one exchange at a time per peer");
     scheduler.done(at(1), &id(1), Outcome::Done);
@@ -43,13 +43,13 @@ fn notice_is_pushed_once_to_all_but_its_sender() {
 #[test]
 fn failure_or_overflow_triggers_sync() {
     let mut scheduler = settled();
-    scheduler.push(at(1), &notice(1), None);
+    scheduler.push(at(1), &notice(1), |_| true);
     while let Some((id, _)) = scheduler.next(at(1)) {
         scheduler.done(at(1), &id, Outcome::Failed);
     }
     assert_eq!((scheduler.next(at(5)), scheduler.deadline()), (None, Some(at(6))));
     (0..2 * PENDING_MAX as u64).for_each(|n| {
-        scheduler.push(at(5), &notice(n), None);
+        scheduler.push(at(5), &notice(n), |_| true);
     });
     for n in 1..=3 {
         assert_eq!(scheduler.next(at(5)), Some((id(n), Exchange::Sync)));
@@ -80,12 +80,12 @@ fn peer_without_authority_is_skipped_until_it_initiates() {
     scheduler.sync_with_all(at(1), false);
     assert_eq!(scheduler.next(at(1)), Some((id(1), Exchange::Sync)));
     scheduler.done(at(1), &id(1), Outcome::Unsupported);
-    scheduler.push(at(1), &notice(1), Some(id(2)));
+    scheduler.push(at(1), &notice(1), |peer| *peer != id(2));
     scheduler.sync_with_all(at(1), false);
     let mut asked: Vec<NodeId> = std::iter::from_fn(|| scheduler.next(at(1))).map(|(id, _)| id).collect();
     assert_eq!(asked, [id(2), id(3)]);
     assert!(scheduler.serve(at(2), &id(1)));
-    scheduler.push(at(2), &notice(2), None);
+    scheduler.push(at(2), &notice(2), |_| true);
     asked = std::iter::from_fn(|| scheduler.next(at(2))).map(|(id, _)| id).collect();
     assert_eq!(asked, [id(1)]);
 }
@@ -106,7 +106,7 @@ fn inbound_work_is_limited_per_peer() {
 #[test]
 fn aborted_exchanges_are_rescheduled() {
     let mut scheduler = settled();
-    scheduler.push(at(1), &notice(1), None);
+    scheduler.push(at(1), &notice(1), |_| true);
     while scheduler.next(at(1)).is_some() {}
     scheduler.reschedule_all(at(2));
     for n in 1..=3 {

@@ -16,12 +16,13 @@ use super::NoticeError;
 use super::authorities::Authorities;
 use super::notice::{Content, Notice, NoticeHash};
 use super::rejection_cache::RejectionCache;
+use super::segments::{SegmentChange, Segments};
 use super::statement::{Fingerprint, SignedStatement, Statement, Subject};
 use super::urgency::Urgency;
 use crate::NodeStatus;
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
-use crate::policy::certified_scope;
+use crate::policy::{Policy, certified_scope};
 
 /// Number of changes that a returning peer can have missed without having to compare all hashes.
 const HISTORY_MAX: usize = 1_024;
@@ -91,6 +92,7 @@ pub(crate) struct Table {
     changes: Changes,
     /// The most urgent change since the last call of `take_urgency`.
     urgency: Option<Urgency>,
+    pub(super) segments: Segments,
 }
 
 /// Change counters of a [`TrustStore`](super::TrustStore).
@@ -146,6 +148,7 @@ impl Table {
             rejected: RejectionCache::default(),
             changes: Changes::default(),
             urgency: None,
+            segments: Segments::default(),
         };
         table.authorities = Authorities::new(table.roots(), []);
         table.checker = table.new_checker(table.authorities.trusted())?;
@@ -164,6 +167,7 @@ impl Table {
             authorities: authorities + 1,
         };
         self.urgency = Some(Urgency::Urgent);
+        self.segments.clone_from(&old.segments);
         for notice in old.in_order() {
             // Notices that are no longer trusted are dropped.
             let _ = self.accept(now, notice);
@@ -345,6 +349,69 @@ impl Table {
         certified_scope(&claims.roles).is_some() && !claims.roles.iter().any(|role| role == AUTHORITY_ROLE)
     }
 
+    pub(super) fn scope_of(&self, id: &NodeId) -> Option<&str> {
+        certified_scope(&self.certificates.get(id)?.claims.roles)
+    }
+
+    pub(super) fn segment_of(&self, id: &NodeId) -> Option<&str> {
+        self.segments.of(id, &self.certificates.get(id)?.claims)
+    }
+
+    pub(super) fn local_segment(&self) -> Option<&str> {
+        self.segment_of(self.segments.local.as_ref()?)
+    }
+
+    pub(super) fn expected_segment(&self) -> Option<&str> {
+        let local = self.segments.local.as_ref()?;
+        self.segments.candidate(local, &self.certificates.get(local)?.claims)
+    }
+
+    pub(super) fn is_hidden_from(&self, id: &NodeId, peer: &NodeId) -> bool {
+        self.segment_of(peer).is_some_and(|own| self.segment_of(id).is_some_and(|other| own != other))
+    }
+
+    /// Returns the certificates that are hidden from this node or from `peer`, which their synchronization leaves out.
+    pub(super) fn hidden_between(&self, peer: &NodeId) -> BTreeSet<NoticeHash> {
+        let mut hidden = BTreeSet::new();
+        for own in [self.local_segment(), self.segment_of(peer)].into_iter().flatten() {
+            for (id, known) in &self.certificates {
+                if self.segments.of(id, &known.claims).is_some_and(|other| other != own) {
+                    hidden.insert(known.hash);
+                }
+            }
+        }
+        hidden
+    }
+
+    pub(super) fn preview_policy(&self, policy: Option<&Policy>, sender: &NodeId) -> SegmentChange {
+        if self.expected_segment().is_none() {
+            return SegmentChange::None;
+        }
+        let mut next = self.segments.clone();
+        next.set_policy(policy);
+        let is_limited =
+            |id: &NodeId| self.certificates.get(id).and_then(|it| next.of(id, &it.claims)).is_some();
+        match self.segments.local.as_ref().is_some_and(is_limited) {
+            true if !next.exempts_more_than(&self.segments) => SegmentChange::None,
+            false if is_limited(sender) => SegmentChange::BeyondSender,
+            _ => SegmentChange::Reveals,
+        }
+    }
+
+    pub(super) fn set_policy(&mut self, policy: Option<&Policy>) {
+        let before = self.segments.clone();
+        self.segments.set_policy(policy);
+        let is_revealed = |(id, known): (&NodeId, &StoredCertificate)| {
+            before.of(id, &known.claims).is_some() && self.segments.of(id, &known.claims).is_none()
+        };
+        self.segments.generation += u64::from(self.certificates.iter().any(is_revealed));
+    }
+
+    pub(super) fn set_reachable(&mut self, id: NodeId, is_reachable: bool) {
+        self.segments.generation += u64::from(is_reachable && self.segment_of(&id).is_some());
+        self.segments.set_reachable(id, is_reachable);
+    }
+
     /// Returns the XOR of all notice hashes, which is the same for equal tables.
     pub(crate) const fn sum(&self) -> u64 {
         self.sum
@@ -435,6 +502,9 @@ impl Table {
         let before = self.status(&id);
         self.listed.remove(&id);
         if let Some(old) = self.certificates.insert(id, new) {
+            let has_moved =
+                self.segments.of(&id, &old.claims).is_some_and(|it| self.segment_of(&id) != Some(it));
+            self.segments.generation += u64::from(has_moved);
             self.drop_notice(old.hash);
         }
         let urgency = match before {

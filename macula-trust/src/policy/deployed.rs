@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::erase::boxed;
+use macula_proto::erase::{BoxFuture, boxed};
 use macula_proto::{Events, NodeId, Signer, UnixMillis, report};
 use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
@@ -89,8 +89,16 @@ pub enum DeploymentProblem {
 pub(super) enum Verdict {
     /// Offering it again would change nothing.
     Settled,
-    /// The signer's certificate has not arrived yet.
+    /// The signer's certificate has not arrived yet, or this node is not prepared for the policy.
     Later,
+}
+
+/// A step that runs before a received policy is stored, and returns whether the node is ready for it.
+pub type Preparation<'a> = &'a (dyn Fn(Option<&Policy>) -> BoxFuture<'a, bool> + Sync);
+
+/// The [`Preparation`] of a node that needs none.
+pub(super) fn unprepared<'a>(_: Option<&Policy>) -> BoxFuture<'a, bool> {
+    Box::pin(async { true })
 }
 
 /// A node's copy of the mesh's deployed policy.
@@ -346,23 +354,32 @@ impl DeployedPolicy {
         self.authorize(None, id.signer, AdminRequest::DeployPolicy).map_err(|_| Verdict::Later)
     }
 
-    /// Takes a deployment from a peer.
-    pub(super) async fn receive(&self, signed: Bytes) -> Verdict {
+    /// Takes a deployment from a peer, once `prepare` has returned `true` for its policy.
+    pub(super) async fn receive(&self, signed: Bytes, prepare: Preparation<'_>) -> Verdict {
         let Some(deployment) = Deployment::open(signed) else { return Verdict::Settled };
         let id = deployment.id;
-        let _replacing = self.replacing.lock().await;
-        if let Err(verdict) = self.check_offer(id) {
+        if let Err(verdict) = self.check_received(id) {
             return verdict;
-        }
-        if let Err(reason) = self.check_deployer(id.signer) {
-            return self.reject(id, reason);
         }
         let policy = match parse(&self.loader, &deployment.text) {
             Ok(policy) => policy,
             Err(errors) => return self.reject(id, &errors.to_string()),
         };
+        if !prepare(policy.as_deref()).await {
+            return Verdict::Later;
+        }
+        let _replacing = self.replacing.lock().await;
+        // Another deployment may have arrived in the meantime.
+        if let Err(verdict) = self.check_received(id) {
+            return verdict;
+        }
         self.replace(deployment, policy).await;
         Verdict::Settled
+    }
+
+    fn check_received(&self, id: DeploymentId) -> Result<(), Verdict> {
+        self.check_offer(id)?;
+        self.check_deployer(id.signer).map_err(|reason| self.reject(id, reason))
     }
 
     fn reject(&self, id: DeploymentId, reason: &str) -> Verdict {

@@ -64,7 +64,7 @@ impl Site {
     }
 
     async fn receive(&self, signer: &SecretKey, version: u64, text: &str) -> Verdict {
-        self.deployed.receive(Deployment::sign(signer, version, text.into()).signed).await
+        self.deployed.receive(Deployment::sign(signer, version, text.into()).signed, &unprepared).await
     }
 
     fn revoke(&self, key: &SecretKey) {
@@ -121,7 +121,7 @@ async fn only_certified_operators_deploy() {
     let mut altered = Deployment::sign(&operator, 1, FIRST.into()).signed.to_vec();
     let topic = altered.windows(3).position(|bytes| bytes == b"\"a\"").unwrap();
     altered[topic + 1] = b'#';
-    site.deployed.receive(altered.into()).await;
+    site.deployed.receive(altered.into(), &unprepared).await;
     site.assert_in_force(None);
     assert_eq!(site.deployed.rejection(), None, "other members cannot cause a warning");
 }
@@ -189,18 +189,18 @@ async fn deployment_of_a_revoked_signer_reaches_new_nodes_without_overruling_a_l
     server.revoke(&laptop);
     new.revoke(&laptop);
     server.deployed.review(&member).await;
-    new.deployed.receive(server.deployed.to_offer().unwrap().1).await;
+    new.deployed.receive(server.deployed.to_offer().unwrap().1, &unprepared).await;
     new.assert_in_force(None);
     assert_eq!(new.deployed.problem(), Some(DeploymentProblem::RevokedSigner(laptop.public_key().node_id())));
 
     server.deployed.review(&holder).await;
     let (_, signed) = server.deployed.to_offer().unwrap();
-    new.deployed.receive(signed.clone()).await;
+    new.deployed.receive(signed.clone(), &unprepared).await;
     new.assert_in_force(Some(FIRST));
     assert_eq!(new.deployed.problem(), None);
 
     new.receive(&holder, 12, SECOND).await;
-    new.deployed.receive(signed).await;
+    new.deployed.receive(signed, &unprepared).await;
     new.assert_in_force(Some(SECOND));
 }
 

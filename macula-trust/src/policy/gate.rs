@@ -414,6 +414,10 @@ impl Gate for NodeGate {
     }
 
     fn check_further(&self, access: Access<'_>) -> Result<(), Forbidden> {
+        // The members of a tree find each other by their records. Acting on one needs a right, and thus the certificate.
+        if matches!(access.action, Action::Announce(_)) && self.statuses.may_be_hidden(&access.peer) {
+            return self.application.check_further(access);
+        }
         self.decide(
             access.peer,
             access.realm,

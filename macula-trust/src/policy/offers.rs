@@ -17,7 +17,7 @@ use macula_transport::tasks::TaskSet;
 use macula_transport::{PeerEvent, ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::deployed::{DeployedPolicy, Verdict};
+use super::deployed::{DeployedPolicy, Preparation, Verdict, unprepared};
 use super::deployment::DeploymentId;
 
 /// Maximum duration of one exchange, which may carry a megabyte over a slow link.
@@ -107,14 +107,25 @@ impl DeployedPolicy {
     }
 
     /// Serves a stream that starts with `POLICY_OFFER`.
-    pub async fn on_stream(&self, first: &Frame, mut tx: impl StreamTx, mut rx: impl StreamRx) {
+    pub async fn on_stream(&self, first: &Frame, tx: impl StreamTx, rx: impl StreamRx) {
+        self.on_stream_with(first, tx, rx, &unprepared).await;
+    }
+
+    /// Like [`on_stream`](Self::on_stream), but has the peer repeat its offer later unless `prepare` succeeds.
+    pub async fn on_stream_with(
+        &self,
+        first: &Frame,
+        mut tx: impl StreamTx,
+        mut rx: impl StreamRx,
+        prepare: Preparation<'_>,
+    ) {
         let Some(id) = DeploymentId::from_bytes(first.payload()) else {
             return tx.reset(ResetCode::PROTOCOL);
         };
         let verdict = match self.check_offer(id) {
             Err(verdict) => verdict,
             Ok(()) => match timeout(EXCHANGE_TIMEOUT, fetch(&mut tx, &mut rx)).await {
-                Ok(Some(signed)) => self.receive(signed.into_payload()).await,
+                Ok(Some(signed)) => self.receive(signed.into_payload(), prepare).await,
                 _ => Verdict::Later,
             },
         };

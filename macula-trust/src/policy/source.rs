@@ -44,8 +44,8 @@ pub struct SourceStatus {
     pub reload_error: Option<String>,
 }
 
-/// Callback that receives the new policy's digest, or `None` if the policy was removed.
-type Listener = Box<dyn Fn(Option<[u8; 8]>) + Send + Sync>;
+/// Callback that receives the new policy's digest, and the policy itself if it is the deployed one.
+type Listener = Box<dyn Fn(Option<[u8; 8]>, Option<&Policy>) + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -87,9 +87,17 @@ impl PolicySource {
     /// Calls `listener` with the digest of the active policy, now and after every change. Only the first
     /// listener is registered.
     pub fn set_listener(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
+        self.set_deployment_listener(move |digest, _| listener(digest));
+    }
+
+    /// Like [`set_listener`](Self::set_listener), and also passes the active policy if it is the deployed one.
+    pub fn set_deployment_listener(
+        &self,
+        listener: impl Fn(Option<[u8; 8]>, Option<&Policy>) + Send + Sync + 'static,
+    ) {
         let source = self.source.lock();
         let listener = self.listener.get_or_init(|| Box::new(listener));
-        listener(self.gate.policy().map(|policy| policy.digest()));
+        listener(self.gate.policy().map(|policy| policy.digest()), source.deployed.as_deref());
         drop(source);
     }
 
@@ -212,7 +220,7 @@ impl PolicySource {
             }
         }
         if let Some(listener) = self.listener.get() {
-            listener(policy.as_deref().map(Policy::digest));
+            listener(policy.as_deref().map(Policy::digest), source.deployed.as_deref());
         }
         self.gate.enforce(policy);
     }

@@ -88,6 +88,15 @@ impl Template {
         self.rule.pattern.split('.').any(|segment| segment == SCOPE)
     }
 
+    /// Returns the position of `{scope}` in every name that the rule matches, if that is fixed.
+    pub(super) fn scope_level(&self) -> Option<usize> {
+        self.rule
+            .pattern
+            .split('.')
+            .take_while(|segment| *segment != "#")
+            .position(|segment| segment == SCOPE)
+    }
+
     /// Returns whether a node can have a value for each placeholder.
     pub(super) fn is_for_nodes(&self) -> bool {
         !self.has_placeholder || !self.rule.pattern.split('.').any(|segment| matches!(segment, USER | CLIENT))

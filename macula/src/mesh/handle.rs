@@ -15,6 +15,7 @@ use macula_trust::{
 
 use crate::Operator;
 use crate::node::wiring::enrolment::provenance;
+use crate::node::wiring::segments;
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
@@ -170,7 +171,13 @@ impl Mesh {
         self.run(|manager| async move {
             let ticket = ticket?;
             let provenance = node.inner.data.as_ref().map(|data| provenance(&node.operator().config(), data));
+            let core = &node.inner.core;
+            let segment = core.gossip.store().expected_segment();
             manager.join_as(&ticket, provenance.unwrap_or_default()).await?;
+            if segment.is_some() && core.gossip.store().expected_segment().is_none() {
+                // The new roles may allow messages to other sites. After a failure, the usual gossip takes over.
+                segments::learn_from(&core.gossip, &core.durable, ticket.issuer().id).await;
+            }
             if node.members().len() < 2 {
                 let addrs = ticket.issuer().addrs.iter().map(ToString::to_string);
                 for addr in ticket.hosts().iter().cloned().chain(addrs) {

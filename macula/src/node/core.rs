@@ -40,6 +40,7 @@ use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::network;
 use crate::node::wiring::scope::ScopeMember;
+use crate::node::wiring::segments::{self, SegmentVisibility};
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::{BoxFuture, StartError};
 
@@ -97,7 +98,7 @@ pub(crate) struct Core {
     pub(crate) events: Events,
     /// The name of the lowest custom layer, if there is one.
     pub(crate) custom_layer: Option<&'static str>,
-    gossip: NodeGossip,
+    pub(crate) gossip: NodeGossip,
     /// Weak, because the policy's listener holds these layers.
     deployed_policy: Weak<DeployedPolicy>,
     gone: Arc<LivenessCache>,
@@ -250,6 +251,8 @@ impl Core {
             liveness: peer_view.clone(),
         };
         config.durable.scope = scope.as_ref().map(|member| member.scope.clone());
+        config.durable.visibility = Arc::new(SegmentVisibility(trust_store.clone()));
+        segments::limit_member_lists(&membership, trust_store.clone());
         // Paused time would look like a system clock that is set all the time.
         config.durable.wall_clock.take_if(|_| transport.is_in_process());
         let durable = Durable::open(transport.clone(), config.durable, environment)

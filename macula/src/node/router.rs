@@ -8,7 +8,7 @@ use macula_pubsub::PubSub;
 use macula_rpc::Rpc;
 use macula_stream::Durable;
 use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, PeerEvent};
-use macula_trust::policy::DeployedPolicy;
+use macula_trust::policy::{DeployedPolicy, Policy};
 use prometheus_client::metrics::counter::Counter;
 
 use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
@@ -16,6 +16,7 @@ use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::scope::ScopeMember;
+use crate::node::wiring::segments;
 
 /// The transport's inbound handler.
 pub(crate) struct Router {
@@ -41,8 +42,14 @@ pub(crate) struct Router {
 impl Inbound<AnyTransport> for Router {
     fn on_peer(&self, event: PeerEvent) {
         self.gossip.on_peer(&event);
+        let review = |id| {
+            if let Some(quic) = self.transport.as_quic() {
+                segments::review_peer(self.gossip.store(), &self.membership, quic, id);
+            }
+        };
         match &event {
             PeerEvent::Up(peer) => {
+                review(peer.id);
                 report!(
                     self.events,
                     Debug,
@@ -54,6 +61,7 @@ impl Inbound<AnyTransport> for Router {
                 );
             }
             PeerEvent::Down { id, reason } => {
+                review(*id);
                 report!(self.events, Debug, "connection_closed", "disconnected", peer = id, reason = reason);
             }
             _ => {}
@@ -119,7 +127,12 @@ impl Inbound<AnyTransport> for Router {
             },
             (Service::Admin, _) => {
                 match self.deployed_policy.upgrade().filter(|_| first.kind() == FrameKind::POLICY_OFFER) {
-                    Some(policy) => Box::pin(policy.on_stream(&first, tx, rx)).await,
+                    Some(policy) => {
+                        let prepare = |next: Option<&Policy>| {
+                            segments::prepare(&self.gossip, &self.durable, from, next)
+                        };
+                        Box::pin(policy.on_stream_with(&first, tx, rx, &prepare)).await;
+                    }
                     None => Box::pin(self.admin.on_stream(from, first, tx, rx)).await,
                 }
             }

@@ -20,6 +20,7 @@ pub(crate) mod restoration;
 mod retained;
 pub(crate) mod saved_members;
 pub(crate) mod scope;
+pub(crate) mod segments;
 #[cfg(feature = "coordination")]
 mod site_classifier;
 pub(crate) mod sites;

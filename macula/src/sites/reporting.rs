@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::audited_config::ConfigDifference;
+use super::undelivered;
 use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
@@ -75,6 +76,10 @@ async fn publish_audit_trail(node: WeakNode, mut events: NodeEvents) {
                     entry["fields"][name] = value.as_str().into();
                 }
                 entry
+            }
+            Ok(event) if event.name == "peer_refused" => {
+                node.upgrade().iter().for_each(|node| undelivered::on_peer_refused(node, &event));
+                continue;
             }
             Err(EventError::Closed) => return,
             Ok(_) => continue,

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Site, SiteState, query};
 use crate::Node;
+use crate::diagnostics::NodeEvent;
 use crate::node::wiring::sites::ReplacementWarning;
 
 /// Time in which a running board's outbox has to shrink.
@@ -43,6 +44,26 @@ pub(super) async fn drain(node: &Node, board: NodeId) -> Option<Undelivered> {
     }
 }
 
+/// Warns if a refused peer is a replaced board. It still acknowledges its devices' messages, but cannot deliver them.
+pub(super) fn on_peer_refused(node: &Node, event: &NodeEvent) {
+    let mesh = node.operator().mesh();
+    let peer = event.fields.iter().find(|(name, _)| *name == "peer").and_then(|(_, id)| id.parse().ok());
+    let Some(board) = peer.filter(|id| mesh.is_retired(id)) else { return };
+    let site = node.inner.trust_store.certified_scope(&board);
+    if let Some(site) = site.filter(|site| !mesh.boards_named(site).is_empty()) {
+        let message = format!(
+            "the old board of {site} is still running, and the messages of its devices reach nobody else: switch it off"
+        );
+        warn(node, message);
+    }
+}
+
+fn warn(node: &Node, message: String) {
+    let mut warnings = node.inner.sites.replacements.lock();
+    warnings.retain(|earlier| earlier.message != message);
+    warnings.push(ReplacementWarning { message, at: Instant::now() });
+}
+
 impl Undelivered {
     /// Counts a known number of messages as lost, and warns of an unknown one.
     pub(super) fn record(self, node: &Node) {
@@ -54,7 +75,7 @@ impl Undelivered {
                 "the old board of {site} was offline when it was replaced, so any messages in its outbox are lost \
                  (it last reported {messages})"
             );
-            node.inner.sites.replacements.lock().push(ReplacementWarning { message, at: Instant::now() });
+            warn(node, message);
         }
         report!(
             node.inner.core.events,

@@ -11,6 +11,8 @@ mod backlogs;
 mod calls;
 mod closed_mesh;
 mod examples;
+#[cfg(feature = "coordination")]
+mod fleet;
 mod forward;
 mod health;
 mod hostile;

@@ -10,7 +10,7 @@ use macula_proto::{Clock, Events, Signer};
 use macula_transport::AnyTransport;
 use macula_trust::MeshFiles;
 use macula_trust::gossip::TrustStore;
-use macula_trust::policy::{Consent, DeployedPolicy, NodeGate, PolicySource};
+use macula_trust::policy::{Consent, DeployedPolicy, NodeGate, Policy, PolicySource};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -89,9 +89,12 @@ impl Authorization {
         }));
     }
 
-    /// Calls `listener` with the digest of the active policy, now and after every change.
-    pub(crate) fn on_change(&self, listener: impl Fn(Option<[u8; 8]>) + Send + Sync + 'static) {
-        self.source.set_listener(listener);
+    /// Calls `listener` with the active policy's digest, and the policy if it is deployed, now and after every change.
+    pub(crate) fn on_change(
+        &self,
+        listener: impl Fn(Option<[u8; 8]>, Option<&Policy>) + Send + Sync + 'static,
+    ) {
+        self.source.set_deployment_listener(listener);
     }
 
     /// Switches to the policy in `path`, or to no policy. On failure the active policy is unchanged.

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::node::core::{Core, task};
 use crate::node::wiring::anchors::{HOSTS_TAG, hosts_tag};
-use crate::node::wiring::tags;
+use crate::node::wiring::{segments, tags};
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// How long a running node must depend on its relay before it tells the mesh. When the only server restarts, many sites
@@ -49,13 +49,15 @@ pub(crate) fn advertiser(core: &Core, config: &Config) -> Option<Arc<Advertiser>
     Some(Arc::new(advertiser))
 }
 
-/// Passes a member's current state to the transport.
+/// Passes a member's current state to the transport and the segments.
 pub(crate) fn learn_member(core: &Core, member: &Member) {
     let Some(quic) = core.transport.as_quic().filter(|_| core.membership.supports_tags()) else { return };
+    segments::learn_member(&core.peer_view.trust_store, member, quic.local().id);
     if member.state.is_present() {
         quic.learn_member(member.id(), member.network());
     } else {
         quic.forget_member(member.id());
+        segments::review_peer(&core.peer_view.trust_store, &core.membership, quic, member.id());
     }
 }
 

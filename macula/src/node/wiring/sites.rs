@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_membership::{EventError, MemberState, Membership as _};
+use macula_membership::{EventError, MemberState, Membership as _, SEGMENT_TAG};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
 use macula_transport::Transport as _;
@@ -29,6 +29,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
 use crate::node::wiring::saved_members::SavedMembers;
+use crate::node::wiring::{segments, tags};
 
 /// Time for which changes are collected before the roster is updated, for each entry that an update has to visit.
 const UPDATE_DELAY_PER_ENTRY: Duration = Duration::from_millis(2);
@@ -115,7 +116,11 @@ impl SiteKeeper {
         let store = &core.peer_view.trust_store;
         let mut roster = self.roster.lock();
         roster.prune(|id| store.is_retired(id));
-        store.enrolled().into_iter().for_each(|id| roster.enrol(id));
+        let local = core.transport.local().id;
+        for id in store.enrolled() {
+            // A site of another segment would look missing.
+            if store.is_hidden_from(&id, &local) { roster.remove(&id) } else { roster.enrol(id) }
+        }
         let members = core.membership.members();
         let present = members.iter().filter(|member| member.state.is_present());
         roster.observe(present, &core.membership.gone(), self.clock.unix());
@@ -186,6 +191,8 @@ impl SiteKeeper {
             // A new subscription skips the events that the update covers.
             let mut members = self.core.membership.subscribe();
             certificates.mark_unchanged();
+            // A new certificate may have changed this node's segment.
+            tags::set_reserved(&self.core, SEGMENT_TAG, segments::tag(&self.core.peer_view.trust_store));
             let threshold = if self.is_server() { Unsaved::Presence } else { Unsaved::Identity };
             let is_due = self.updated().unsaved >= threshold;
             let delay = writes.delay(WRITE_RATE, self.clock.now()).filter(|_| is_due);

@@ -2,7 +2,7 @@
 
 use macula_config::check;
 use macula_membership::names::NAME_TAG;
-use macula_membership::{Membership, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags, tiers_tag};
+use macula_membership::{Membership, SEGMENT_TAG, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags, tiers_tag};
 use macula_proto::NETWORK_TAG;
 use macula_proto::sort::CollectTree as _;
 
@@ -12,6 +12,7 @@ use crate::node::wiring::NO_VOTE_TAG;
 use crate::node::wiring::anchors::HOSTS_TAG;
 use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::scope::SCOPE_TAG;
+use crate::node::wiring::segments;
 
 pub(crate) const KEY: &str = "node.tags";
 
@@ -63,6 +64,7 @@ pub(crate) fn apply(
         (STANDBY_TAG, standby),
         (VERSION_TAG, version),
         (WILLS_TAG, current.get(WILLS_TAG).cloned()),
+        (SEGMENT_TAG, current.get(SEGMENT_TAG).cloned()),
     ];
     for (name, value) in reserved {
         value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
@@ -79,15 +81,17 @@ pub(crate) fn apply(
     set(core, tags);
 }
 
-/// Publishes the digest of the current policy, and updates it when the policy changes.
+/// Publishes the digest of the current policy and the segment that follows from it, and updates both when the policy changes.
 pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
     if !core.membership.supports_tags() {
         return;
     }
     let core = core.clone();
     // If the policy tag does not fit, the node appears to have no policy.
-    authorization.on_change(move |digest| {
-        set_reserved(&core, POLICY_TAG, digest.map(policy_tag));
+    authorization.on_change(move |digest, deployed| {
+        let store = &core.peer_view.trust_store;
+        store.set_policy(deployed);
+        set_all_reserved(&core, [(POLICY_TAG, digest.map(policy_tag)), (SEGMENT_TAG, segments::tag(store))]);
     });
 }
 

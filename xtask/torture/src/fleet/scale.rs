@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use macula::Node;
 use macula_console::ApplyOptions;
 use macula_console::api::SettingsState;
 use macula_simulated_os::HeapAccount;
@@ -101,12 +102,11 @@ async fn finish_phase(world: &World, subscribers: usize, phase: &str, before: &T
     let done_after = now() - before.at;
     sleep(SETTLING_TIME).await;
     print_row(world, phase, done_after, before);
-    let has_other_peer =
-        |board: &&Rc<Host>| board.node().is_some_and(|node| node.operator().peers().len() > 1);
-    let count = world.boards().iter().filter(has_other_peer).count();
+    let knows_others = |node: &Node| node.operator().peers().len() > 1 || node.members().len() > 2;
+    let count = world.boards().iter().filter_map(|board| board.node()).filter(knows_others).count();
     if count > 0 {
         // The later phases are still measured.
-        world.report.borrow_mut().problems.push(format!("{phase}: {count} sites are connected to others"));
+        world.report.borrow_mut().problems.push(format!("{phase}: {count} sites know of others"));
     }
 }
 

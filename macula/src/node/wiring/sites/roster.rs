@@ -184,6 +184,10 @@ impl Roster {
         });
     }
 
+    pub(crate) fn remove(&mut self, id: &NodeId) {
+        self.entries.remove(id);
+    }
+
     /// Applies the membership: the `present` members with their raw tags, and the states of the `gone` ones.
     pub(crate) fn observe<'a>(
         &mut self,

@@ -1,0 +1,186 @@
+//! A server and the sites behind NAT that its fleet ticket has admitted.
+
+use std::time::Duration;
+
+use macula::mesh::{BoardDecision, FleetTerms, Invite};
+use macula::testing::{Injected, MemoryUdp, Router};
+use macula::{Node, NodeBuilder, Publish};
+use macula_testkit::wait_until_within;
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+const POLICY: &str = "
+    [role.authority]
+    admin = 'operator'
+    publish = ['#']
+    subscribe = ['#']
+    durable = ['#']
+    state = ['#']
+    log = ['#']
+    [role.laptop]
+    publish = ['fleet/#']
+    [all_nodes]
+    publish = ['sites/{scope}/#']
+    subscribe = ['sites/{scope}/#', 'fleet/#']
+    durable = ['sites/{scope}/#', 'fleet/#']";
+
+/// Time for a few heartbeats.
+const SETTLED: Duration = Duration::from_secs(60);
+
+struct Fleet {
+    internet: MemoryUdp,
+    data: TempDir,
+    server: Node,
+    sites: Vec<Node>,
+}
+
+fn builder(network: MemoryUdp, data: &TempDir, name: &str) -> NodeBuilder {
+    let injected = Injected { network: Some(network), ..Injected::default() };
+    let builder = Node::builder().name(name).data_dir(data.path().join(name)).injected(injected);
+    builder.on_this_runtime().set("security.policy_from_mesh", "true").set("pubsub.direct_max", "2")
+}
+
+impl Fleet {
+    async fn start(sites: u8) -> Self {
+        let internet = MemoryUdp::default();
+        let data = TempDir::new().unwrap();
+        let server = builder(internet.clone(), &data, "server").listen("203.0.113.1:4000");
+        let server = server.set("fleet.report", "true").start().await.unwrap();
+        server.operator().mesh().create("fleet", Vec::new()).await.unwrap();
+        server.operator().deploy_policy(POLICY, false).await.unwrap();
+        let mut fleet = Self { internet, data, server, sites: Vec::new() };
+        for n in 0..sites {
+            let site = fleet.board(n, &format!("site{n}")).await;
+            fleet.sites.push(site);
+            // Until a server has met a private node, its directory refers all nodes to each other.
+            sleep(Duration::from_secs(2)).await;
+        }
+        sleep(SETTLED).await;
+        fleet
+    }
+
+    async fn board(&self, n: u8, site: &str) -> Node {
+        let board = self.behind_nat(n, Invite::new().fleet(FleetTerms::default())).await;
+        let board = board.name(site).set("scope.enabled", "true");
+        board.set("scope.shared", "fleet/#").start().await.unwrap()
+    }
+
+    async fn behind_nat(&self, n: u8, invite: Invite) -> NodeBuilder {
+        let ticket = self.server.operator().mesh().invite(invite).await.unwrap();
+        let network = self.internet.site(Router::home([198, 51, 100, n + 1].into()));
+        // Enrolment opens a socket of its own.
+        network.set_as_default(&Handle::current());
+        let builder = builder(network, &self.data, &format!("node{n}")).listen("192.168.1.2:4000");
+        builder.set("bootstrap.ticket", ticket.to_string().as_str())
+    }
+}
+
+/// Returns whether `node` has the member entry, the certificate and the durable subscription of `other`.
+fn knowledge(node: &Node, other: &Node) -> [bool; 3] {
+    let id = other.node_id();
+    [
+        node.members().iter().any(|member| member.id() == id),
+        node.operator().mesh().scope_of(&id).is_some(),
+        node.operator().backlogs().iter().any(|backlog| backlog.owner == id),
+    ]
+}
+
+/// Publishes one message, at the first moment at which the node accepts it.
+async fn publish_once_allowed(node: &Node, topic: &str) {
+    let publish = async {
+        while node.publish_acknowledged(Publish::new(topic, "first").unwrap(), SETTLED).await.is_err() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(SETTLED, publish).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn sites_learn_of_each_other_once_the_policy_lets_them_talk() {
+    let fleet = Fleet::start(3).await;
+    let [van, shop, depot] = &fleet.sites[..] else { unreachable!() };
+    let mut news = shop.durable_subscription("news", "fleet.#").await.unwrap();
+    sleep(SETTLED).await;
+    assert_eq!(knowledge(&fleet.server, shop), [true; 3]);
+    assert_eq!([knowledge(van, shop), knowledge(depot, shop)], [[false; 3]; 2]);
+
+    let policy = format!("{POLICY}\n[role.'scope.site2']\npublish = ['fleet/#']");
+    fleet.server.operator().deploy_policy(&policy, false).await.unwrap();
+    publish_once_allowed(depot, "fleet.news").await;
+    timeout(SETTLED, news.recv()).await.unwrap().unwrap();
+    wait_until_within(SETTLED, "the depot knows the shop", || knowledge(depot, shop) == [true; 3]).await;
+    assert_eq!(knowledge(van, shop), [false; 3]);
+
+    fleet.server.operator().deploy_policy(POLICY, true).await.unwrap();
+    wait_until_within(SETTLED, "each site lists only the server", || {
+        fleet.sites.iter().all(|site| site.members().len() == 2)
+    })
+    .await;
+    assert_eq!(fleet.server.members().len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_message_arrives_after_any_change_that_allows_it() {
+    for policy in [
+        Some(POLICY.replace("publish = ['sites/{scope}/#']", "publish = ['sites/{scope}/#', 'fleet/#']")),
+        None,
+    ] {
+        let fleet = Fleet::start(2).await;
+        let [van, shop] = &fleet.sites[..] else { unreachable!() };
+        let mut news = shop.durable_subscription("news", "fleet.#").await.unwrap();
+        sleep(SETTLED).await;
+        assert_eq!(knowledge(van, shop), [false; 3]);
+        let operator = fleet.server.operator();
+        match policy {
+            Some(policy) => operator.deploy_policy(&policy, false).await.unwrap(),
+            None => {
+                let ticket =
+                    operator.mesh().invite(Invite::new().role("laptop").scope("site0")).await.unwrap();
+                van.operator().mesh().join(&ticket.to_string()).await.unwrap();
+            }
+        }
+        publish_once_allowed(van, "fleet.news").await;
+        timeout(SETTLED, news.recv()).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tree_spans_sites_that_do_not_list_each_other() {
+    let fleet = Fleet::start(5).await;
+    let laptop = fleet.behind_nat(9, Invite::new().role("laptop")).await.start().await.unwrap();
+    let mut subscriptions = Vec::new();
+    for site in &fleet.sites {
+        subscriptions.push(site.subscribe("fleet.#").await.unwrap());
+    }
+    for _ in 0..4 {
+        sleep(Duration::from_secs(15)).await;
+        laptop.publish("fleet.firmware", "1.2").await.unwrap();
+        for subscription in &mut subscriptions {
+            timeout(SETTLED, subscription.recv()).await.unwrap().unwrap();
+        }
+    }
+    assert_eq!(laptop.members().len(), 7);
+    for site in &fleet.sites {
+        assert_eq!(site.members().len(), 3);
+        assert_eq!(site.operator().network().info.relays, [fleet.server.node_id().into()]);
+        assert!(site.operator().trees().iter().any(|tree| tree.is_announced));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn server_warns_of_a_replaced_board_that_keeps_running() {
+    let fleet = Fleet::start(1).await;
+    let operator = fleet.server.operator();
+    let old = fleet.sites[0].node_id();
+    operator.mesh().decide(old, "site0", BoardDecision::Replace).await.unwrap();
+    let new = fleet.board(1, "site0").await;
+    sleep(SETTLED).await;
+    let warns = async || {
+        format!("{:?}", operator.health_report().await).contains("the old board of site0 is still running")
+    };
+    assert!(!warns().await);
+    operator.replace_site(old, new.node_id()).await.unwrap();
+    sleep(SETTLED).await;
+    assert!(warns().await);
+}
