@@ -67,7 +67,7 @@ pub use groups::{
     InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
 };
 pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness, Readiness};
-pub use latest::{History, HistoryPage};
+pub use latest::HistoryPage;
 pub use legacy::*;
 pub use live::*;
 pub use macula_http::durable::Pull;

@@ -196,14 +196,3 @@ pub struct HistoryPage {
     #[serde(default)]
     pub first: u64,
 }
-
-/// A [`HistoryPage`] without its oldest retained offset.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct History {
-    /// The matching entries, in the order of the log. There may be none even if more follow.
-    pub entries: Vec<LogEntry>,
-    /// The parameter `from` for the next page.
-    pub next: u64,
-    /// The end of the log. There are more pages while `next` is lower.
-    pub end: u64,
-}

@@ -1,4 +1,4 @@
-//! Release 0.2's types for the documents that have since gained fields.
+//! Earlier releases' types for the documents that have since gained fields.
 //!
 //! Adding a field to one of these types would break the programs that construct or match it.
 
@@ -120,4 +120,12 @@ pub enum ServeEvent {
     Cancelled {
         call: u64,
     },
+}
+
+/// A [`HistoryPage`](super::HistoryPage) without its oldest retained offset.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct History {
+    pub entries: Vec<super::latest::LogEntry>,
+    pub next: u64,
+    pub end: u64,
 }
