@@ -297,7 +297,7 @@ impl TrustStore {
     /// Returns the name of a node's segment, which is its scope. Nodes in different segments need not know of each other.
     ///
     /// A node has one if a fleet ticket has admitted it, if the [policy](Self::set_policy) lets it address no other site, and
-    /// if it is not [reachable](Self::set_reachable).
+    /// if it is not [exempt](Self::set_exempt).
     pub fn segment_of(&self, id: &NodeId) -> Option<String> {
         self.shared.table.read().segment_of(id).map(String::from)
     }
@@ -327,9 +327,25 @@ impl TrustStore {
         self.change(|table| table.set_policy(policy));
     }
 
-    /// Records whether other sites can dial a live member, which then has no segment.
-    pub fn set_reachable(&self, id: NodeId, is_reachable: bool) {
-        self.change(|table| table.set_reachable(id, is_reachable));
+    /// Records whether a live member has no segment, because other sites can dial it or because it claims none.
+    pub fn set_exempt(&self, id: NodeId, is_exempt: bool) {
+        self.change(|table| table.set_exempt(id, is_exempt));
+    }
+
+    /// Records whether this node enforces the deployed policy. Otherwise it [expects](Self::expected_segment) no segment.
+    pub fn set_follows_deployment(&self, follows: bool) {
+        self.shared.table.write().segments.ignores_deployment = !follows;
+    }
+
+    /// Returns whether this node expects no segment, although its certificate suggests one to other nodes.
+    pub fn declines_segment(&self) -> bool {
+        let table = self.shared.table.read();
+        table.segments.ignores_deployment && table.certified_segment().is_some()
+    }
+
+    /// Returns the nodes that have a [segment](Self::segment_of).
+    pub fn segmented_nodes(&self) -> Vec<NodeId> {
+        self.shared.table.read().segmented_nodes()
     }
 
     /// Returns the gossip metrics.

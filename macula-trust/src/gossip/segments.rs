@@ -1,8 +1,8 @@
 //! Decides which sites need not know of each other.
 //!
 //! A node is in the *segment* of its scope if a fleet ticket has admitted it, if the deployed policy lets it address no other site,
-//! and if it is not reachable from outside, since it could then relay or store records for others. Nodes of different
-//! segments are *hidden* from each other. This saves traffic and memory, and is no access control.
+//! and if it enforces that policy. It must not be reachable from outside, since it could then relay or store records for others.
+//! Nodes of different segments are *hidden* from each other. This saves traffic and memory, and is no access control.
 
 use std::collections::BTreeSet;
 
@@ -29,17 +29,19 @@ pub enum SegmentChange {
 pub(super) struct Segments {
     /// This node, once it takes part in the gossip.
     pub(super) local: Option<NodeId>,
+    /// Whether this node enforces its own policy instead of the deployed one.
+    pub(super) ignores_deployment: bool,
     has_policy: bool,
     confinement: Option<Confinement>,
-    /// The live members that are not behind a NAT or a firewall.
-    reachable: BTreeSet<NodeId>,
+    /// The live members that are not behind a NAT or a firewall, or that claim no segment.
+    exempt: BTreeSet<NodeId>,
     /// Number of changes that may have ended some node's segment.
     pub(super) generation: u64,
 }
 
 impl Segments {
     pub(super) fn of<'c>(&self, id: &NodeId, claims: &'c Claims) -> Option<&'c str> {
-        self.candidate(id, claims).filter(|_| self.has_policy && !self.reachable.contains(id))
+        self.candidate(id, claims).filter(|_| self.has_policy && !self.exempt.contains(id))
     }
 
     /// Returns the segment that a node has while it is private. A policy that has yet to arrive is assumed to confine it.
@@ -60,11 +62,11 @@ impl Segments {
         self.confinement = policy.and_then(Confinement::of);
     }
 
-    pub(super) fn set_reachable(&mut self, id: NodeId, is_reachable: bool) {
-        if is_reachable {
-            self.reachable.insert(id);
+    pub(super) fn set_exempt(&mut self, id: NodeId, is_exempt: bool) {
+        if is_exempt {
+            self.exempt.insert(id);
         } else {
-            self.reachable.remove(&id);
+            self.exempt.remove(&id);
         }
     }
 }

@@ -362,8 +362,17 @@ impl Table {
     }
 
     pub(super) fn expected_segment(&self) -> Option<&str> {
+        self.certified_segment().filter(|_| !self.segments.ignores_deployment)
+    }
+
+    /// Returns the segment that other nodes assume for this one until they have its member entry.
+    pub(super) fn certified_segment(&self) -> Option<&str> {
         let local = self.segments.local.as_ref()?;
         self.segments.candidate(local, &self.certificates.get(local)?.claims)
+    }
+
+    pub(super) fn segmented_nodes(&self) -> Vec<NodeId> {
+        self.certificates.keys().copied().filter(|id| self.segment_of(id).is_some()).collect()
     }
 
     pub(super) fn is_hidden_from(&self, id: &NodeId, peer: &NodeId) -> bool {
@@ -407,9 +416,9 @@ impl Table {
         self.segments.generation += u64::from(self.certificates.iter().any(is_revealed));
     }
 
-    pub(super) fn set_reachable(&mut self, id: NodeId, is_reachable: bool) {
-        self.segments.generation += u64::from(is_reachable && self.segment_of(&id).is_some());
-        self.segments.set_reachable(id, is_reachable);
+    pub(super) fn set_exempt(&mut self, id: NodeId, is_exempt: bool) {
+        self.segments.generation += u64::from(is_exempt && self.segment_of(&id).is_some());
+        self.segments.set_exempt(id, is_exempt);
     }
 
     /// Returns the XOR of all notice hashes, which is the same for equal tables.

@@ -61,9 +61,12 @@ impl Fleet {
     }
 
     async fn board(&self, n: u8, site: &str) -> Node {
+        self.board_builder(n, site).await.start().await.unwrap()
+    }
+
+    async fn board_builder(&self, n: u8, site: &str) -> NodeBuilder {
         let board = self.behind_nat(n, Invite::new().fleet(FleetTerms::default())).await;
-        let board = board.name(site).set("scope.enabled", "true");
-        board.set("scope.shared", "fleet/#").start().await.unwrap()
+        board.name(site).set("scope.enabled", "true").set("scope.shared", "fleet/#")
     }
 
     async fn behind_nat(&self, n: u8, invite: Invite) -> NodeBuilder {
@@ -143,6 +146,24 @@ async fn first_message_arrives_after_any_change_that_allows_it() {
         publish_once_allowed(van, "fleet.news").await;
         timeout(SETTLED, news.recv()).await.unwrap().unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn site_with_its_own_policy_stores_its_first_message_for_the_others() {
+    let fleet = Fleet::start(0).await;
+    let file = fleet.data.path().join("own.toml");
+    std::fs::write(&file, format!("{POLICY}\n[role.'scope.van']\npublish = ['fleet/#']")).unwrap();
+    let start = async |n, name| {
+        let board = fleet.board_builder(n, name).await.set("security.policy_from_mesh", "false");
+        board.set("security.policy_file", file.to_str().unwrap()).start().await.unwrap()
+    };
+    let shop = start(0, "shop").await;
+    let mut news = shop.durable_subscription("news", "fleet.#").await.unwrap();
+    sleep(SETTLED).await;
+    let van = start(1, "van").await;
+    publish_once_allowed(&van, "fleet.news").await;
+    timeout(SETTLED, news.recv()).await.unwrap().unwrap();
+    wait_until_within(SETTLED, "the van knows the shop", || knowledge(&van, &shop) == [true; 3]).await;
 }
 
 #[tokio::test(start_paused = true)]

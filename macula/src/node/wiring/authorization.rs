@@ -80,6 +80,7 @@ impl Authorization {
 
     /// Applies the keys that say whether the node follows the deployed policy, and what operators may do to it.
     pub(crate) fn configure(&self, config: &Config) {
+        self.trust_store.set_follows_deployment(config.security.policy_from_mesh);
         self.deployed.set_applied(config.security.policy_from_mesh);
         let is_chosen = config.entry("admin.remote").is_ok_and(|entry| entry.origin != Origin::Default);
         self.gate.set_consent(is_chosen.then_some(match config.admin.remote {

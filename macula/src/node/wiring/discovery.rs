@@ -26,7 +26,7 @@ use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
 use crate::node::wiring::groups::Groups;
-use crate::node::wiring::{anchors, first_seeds, network};
+use crate::node::wiring::{anchors, first_seeds, network, segments};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
 const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -97,7 +97,10 @@ impl Discovery {
                 scope.review_claimants(core).await;
             }
             let mut events = core.membership.subscribe();
-            core.durable.assess_sources(&sources, self.join_view());
+            let view = self.join_view();
+            if boxed(segments::learn_if_declined(core, &view.servers)).await {
+                core.durable.assess_sources(&sources, view);
+            }
             tokio::select! {
                 _ = core.durable.sources(Some(&sources)) => {}
                 Ok(_) = events.recv() => {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use macula_membership::{Member, Segment};
+use macula_membership::{Member, SEGMENT_TAG, Segment};
 use macula_proto::erase::BoxFuture;
 use macula_proto::{NetworkInfo, NodeId, Reachability};
 use macula_stream::{Durable, Visibility};
@@ -11,7 +11,9 @@ use macula_trust::gossip::{SegmentChange, TrustStore};
 use macula_trust::policy::Policy;
 
 use crate::layers::AnyMembership;
+use crate::node::core::Core;
 use crate::node::wiring::gossip::NodeGossip;
+use crate::node::wiring::tags;
 
 #[derive(Debug)]
 pub(crate) struct SegmentVisibility(pub(crate) TrustStore);
@@ -32,14 +34,14 @@ pub(crate) fn limit_member_lists(membership: &AnyMembership, store: TrustStore) 
     }
 }
 
-/// Records whether a member is reachable. This node counts only if it is public, since it is `Local` after each start.
+/// Records whether a member is exempt. This node counts only if it is public, since it is `Local` after each start.
 pub(crate) fn learn_member(store: &TrustStore, member: &Member, local: NodeId) {
-    let is_reachable = match member.network().map(|info| info.reachability) {
-        Some(Reachability::Private) => false,
+    let is_exempt = match member.network().map(|info| info.reachability) {
+        Some(Reachability::Private) if member.tags.contains_key(SEGMENT_TAG) => false,
         Some(Reachability::Public) => true,
         _ => member.id() != local,
     };
-    store.set_reachable(member.id(), is_reachable && member.state.is_present());
+    store.set_exempt(member.id(), is_exempt && member.state.is_present());
 }
 
 /// Tells the transport that a hidden peer is private for as long as it is connected, or it might become a relay.
@@ -80,7 +82,26 @@ pub(crate) async fn learn_from(gossip: &NodeGossip, durable: &Durable<AnyTranspo
     gossip.learn_from(peer).await && durable.learn_from(peer).await
 }
 
-/// Returns the value of this node's [`SEGMENT_TAG`](macula_membership::SEGMENT_TAG).
+/// Lets a new node that declines its segment learn what `servers` hid before they had its member entry. Returns `false` if that has
+/// to be repeated.
+pub(crate) async fn learn_if_declined(core: &Core, servers: &[NodeId]) -> bool {
+    if core.peer_view.trust_store.declines_segment() {
+        for server in servers.iter().filter(|id| core.transport.is_connected(id)) {
+            if !learn_from(&core.gossip, &core.durable, *server).await {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+pub(crate) fn update_tag(core: &Core) {
+    if core.membership.supports_tags() {
+        tags::set_reserved(core, SEGMENT_TAG, tag(&core.peer_view.trust_store));
+    }
+}
+
+/// Returns the value of this node's [`SEGMENT_TAG`].
 pub(crate) fn tag(store: &TrustStore) -> Option<String> {
     store.expected_segment().map(|name| Segment::named(&name).to_string())
 }
