@@ -137,7 +137,9 @@ impl Backlog {
         let discard = format!("drop the backlog with `macula_ctl durable delete {name} --owner {id}{realm}`");
         match self.parked {
             Some(Parked::Forbidden) => {
-                format!("grant `subscribe` and `durable` for its topics, or {discard}")
+                let local =
+                    format!("If it is already deleted, run `macula_ctl outbox discard {id} {name}` here");
+                format!("grant `subscribe` and `durable` for its topics, or {discard}. {local}")
             }
             Some(Parked::Unknown) if name == GATEWAY_SUBSCRIPTION => self.redirection("that node"),
             Some(Parked::Unknown) => format!("create the subscription on that node again, or {discard}"),

@@ -200,3 +200,43 @@ async fn new_nodes_that_list_only_each_other_stop_learning() {
     }
     assert!(!one.is_learning() && !other.is_learning());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_server_holds_its_messages_only_for_the_sites_that_have_not_returned() {
+    let mut mesh = Mesh::new(20);
+    let mut van = subscribe(&mesh.start(2), "commands", "command").await;
+    let mut shop = subscribe(&mesh.start(3), "commands", "command").await;
+    let server = mesh.start(1);
+    server.hold_for(vec![id(2), id(3), id(4)]);
+    server.set_joined();
+    publish(&server, "command", "1").await.unwrap();
+    mesh.connect(2, 1).await;
+    assert_eq!(next(&mut van).await, "1");
+    publish(&server, "command", "2").await.unwrap();
+    assert_eq!(next(&mut van).await, "2");
+    sleep(Duration::from_secs(60)).await;
+    mesh.cut_power(1).await;
+
+    let server = mesh.start(1);
+    server.set_joined();
+    assert_eq!(server.held_for().len(), 2);
+    publish(&server, "command", "3").await.unwrap();
+    mesh.connect(3, 1).await;
+    mesh.connect(2, 1).await;
+    publish(&server, "command", "4").await.unwrap();
+    for expected in ["1", "2", "3", "4"] {
+        assert_eq!(next(&mut shop).await, expected);
+    }
+    assert_eq!(server.held_for(), [id(4)]);
+    server.release(&id(4));
+    wait_until("the queue is empty", || !server.is_learning()).await;
+    publish(&server, "command", "5").await.unwrap();
+    for expected in ["3", "4", "5"] {
+        assert_eq!(next(&mut van).await, expected);
+    }
+    assert_eq!(next(&mut shop).await, "5");
+    assert!(server.losses().is_empty());
+    sleep(Duration::from_secs(60)).await;
+    mesh.cut_power(1).await;
+    assert!(!mesh.start(1).is_learning());
+}

@@ -9,7 +9,7 @@ use macula_proto::{Clock as _, SystemClock};
 use time::UtcDateTime;
 
 use crate::Node;
-use crate::node::wiring::restoration::ADVICE;
+use crate::node::wiring::restoration::{ADVICE, named};
 
 /// Time for which a restore is reported after the node has resumed.
 const REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
@@ -48,6 +48,16 @@ impl Node {
         }
         if let Some(wait) = restoration.member_wait_reason() {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), ADVICE));
+        }
+        let sites = self.inner.core.durable.held_for();
+        if !sites.is_empty() {
+            let message =
+                format!("this restored node keeps its messages until {} has returned. {gap}", named(&sites));
+            return Some(Finding::warning(
+                RESTORE,
+                message,
+                "retire a site that is gone, or run `macula_ctl resume`",
+            ));
         }
         let age = Duration::from_millis(SystemClock::default().unix().0.saturating_sub(record.restored_ms));
         (age < REPORTED_FOR)
