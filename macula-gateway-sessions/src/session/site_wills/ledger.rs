@@ -22,6 +22,9 @@ const CUT_OFF_INTERVAL: Duration = Duration::from_secs(5);
 /// dead within a shorter time.
 const TAKEOVER_TIME: Duration = Duration::from_mins(2);
 
+/// Maximum time between the retirement of a gateway and the first request of the board that replaces it, in either order.
+const REPLACEMENT_TIME: Duration = Duration::from_mins(5);
+
 /// Time after which an absent gateway is forgotten. If it does return, it assumes that its wills were published.
 const FORGET_AFTER: Duration = Duration::from_hours(30 * 24);
 
@@ -68,6 +71,10 @@ struct GatewayWills {
     version: u64,
     #[serde(skip)]
     absent_since: Option<Instant>,
+    #[serde(skip)]
+    known_since: Option<Instant>,
+    #[serde(skip)]
+    retired_at: Option<Instant>,
 }
 
 /// Work for the driver, which has to [finish](WillLedger::finish) it. A site has one job at a time.
@@ -80,6 +87,8 @@ pub(super) struct Job {
 pub(super) enum Task {
     Publish(Vec<ExportedWill>),
     Report(Vec<String>),
+    /// Gives the gateway the wills of the board that it replaces.
+    HandOver(Vec<ExportedWill>),
 }
 
 /// The outcome of [`WillLedger::review`].
@@ -136,8 +145,15 @@ impl WillLedger {
         self.sites[at].update(id, update).map(Some)
     }
 
+    /// Records that the selected gateways are retired. Their wills are dropped unless a new board takes their place.
+    pub(super) fn retire(&mut self, now: Instant, is_meant: &dyn Fn(&NodeId) -> bool) {
+        for gateway in self.sites.iter_mut().flat_map(|site| &mut site.gateways) {
+            gateway.retired_at = gateway.retired_at.or_else(|| is_meant(&gateway.id).then_some(now));
+        }
+    }
+
     /// Removes the selected gateways with their wills.
-    pub(super) fn forget(&mut self, is_meant: &dyn Fn(&NodeId) -> bool) {
+    fn forget(&mut self, is_meant: &dyn Fn(&NodeId) -> bool) {
         for site in &mut self.sites {
             site.forget(&|gateway| is_meant(&gateway.id));
         }
@@ -167,6 +183,7 @@ impl WillLedger {
         }
         for site in &mut self.sites {
             for gateway in &mut site.gateways {
+                gateway.known_since.get_or_insert(now);
                 gateway.absent_since =
                     gateway.absent_since.or(Some(now)).filter(|_| !is_present(&gateway.id));
             }
@@ -191,6 +208,7 @@ impl WillLedger {
         site.failure = (!has_succeeded).then_some((now, delay));
         let Some(gateway) = site.gateways.iter_mut().find(|it| it.id == job.gateway) else { return };
         match &job.task {
+            Task::HandOver(_) if has_succeeded => site.forget(&|it| it.retired_at.is_some()),
             Task::Publish(wills) if has_succeeded => gateway.due.retain(|it| !contains(wills, it.key)),
             Task::Report(topics) if has_succeeded => {
                 gateway.unreported.take_if(|current| current == topics && gateway.due.is_empty());
@@ -268,6 +286,8 @@ impl SiteWills {
             unreported: unreported.filter(|_| self.is_missing),
             version: 0,
             absent_since: None,
+            known_since: None,
+            retired_at: None,
         });
         Ok(self.gateways.len() - 1)
     }
@@ -279,6 +299,10 @@ impl SiteWills {
     }
 
     fn review(&mut self, now: Instant, excused_until: Instant, review: &mut Review) {
+        if self.review_replacement(now, review) {
+            return;
+        }
+        self.forget(&|it| it.retired_at.is_some());
         if self.gateways.iter().any(|it| it.absent_since.is_none()) {
             self.review_present(now, review);
         } else if let Some(since) = self.gateways.iter().filter_map(|it| it.absent_since).max()
@@ -294,12 +318,40 @@ impl SiteWills {
         self.forget(&|it| {
             it.due.is_empty() && it.absent_since.is_some_and(|since| since + FORGET_AFTER < now)
         });
-        if self.failure.is_none_or(|(at, delay)| review.has_come(at + delay, now))
+        if self.may_retry(now, review)
             && let Some(job) = self.next_job()
         {
             self.is_busy = true;
             review.jobs.push(job);
         }
+    }
+
+    /// Hands the wills of a retired gateway to the new board that replaces it. Returns whether that is still to be done.
+    fn review_replacement(&mut self, now: Instant, review: &mut Review) -> bool {
+        let [old, others @ ..] = self.gateways.as_slice() else { return false };
+        let Some(retired_at) = old.retired_at.filter(|_| !old.wills.is_empty()) else { return false };
+        if review.has_come(retired_at + REPLACEMENT_TIME, now) {
+            return false;
+        }
+        let [new] = others else { return others.is_empty() };
+        // A gateway that has been there for longer has taken over the wills itself.
+        let Some(since) = new.known_since.filter(|since| retired_at < *since + REPLACEMENT_TIME) else {
+            return false;
+        };
+        // The clients get some time to find the new board.
+        if review.has_come(since + GRACE, now) && self.may_retry(now, review) {
+            review.jobs.push(Job {
+                site: self.key,
+                gateway: new.id,
+                task: Task::HandOver(old.wills.clone()),
+            });
+            self.is_busy = true;
+        }
+        true
+    }
+
+    fn may_retry(&self, now: Instant, review: &mut Review) -> bool {
+        self.failure.is_none_or(|(at, delay)| review.has_come(at + delay, now))
     }
 
     fn review_present(&mut self, now: Instant, review: &mut Review) {

@@ -36,6 +36,7 @@ impl Fixture {
                 Task::Publish(wills) => {
                     wills.iter().fold("publish ".to_owned(), |text, it| text + &it.will.topic)
                 }
+                Task::HandOver(wills) => format!("hand {} to {}", wills.len(), job.gateway.as_bytes()[0]),
                 Task::Report(topics) => {
                     format!("report [{}] to {}", topics.concat(), job.gateway.as_bytes()[0])
                 }
@@ -86,6 +87,26 @@ fn a_quick_restart_publishes_the_wills_that_the_gateway_has_lost() {
     server.update(1, 1, vec![will('a', 0), will('B', 0), will('c', 0)]);
     server.update(1, 2, vec![will('c', 0)]);
     assert_eq!(server.run(600, &[1]), ["0 publish a", "0 report [a] to 1"]);
+}
+
+#[test]
+fn a_new_board_gets_the_wills_of_the_one_that_it_replaces() {
+    for (secs_before, secs_after, expected) in
+        [(10, 0, &["5 hand 2 to 2"][..]), (0, 60, &["15 hand 2 to 2"]), (0, 600, &[]), (600, 0, &[])]
+    {
+        let mut server = Fixture::new();
+        server.update(1, 1, vec![will('A', 0), will('b', 30)]);
+        if secs_before > 0 {
+            server.update(2, 1, Vec::new());
+            assert_eq!(server.run(secs_before, &[1, 2]), NOTHING);
+        }
+        server.ledger.retire(server.now, &|it| *it == id(1));
+        if secs_after > 0 {
+            assert_eq!(server.run(secs_after, &[]), NOTHING);
+            server.update(2, 1, Vec::new());
+        }
+        assert_eq!(server.run(600, &[2]), expected, "{secs_before} {secs_after}");
+    }
 }
 
 #[test]

@@ -56,6 +56,16 @@ pub(super) struct WillUpdate {
     pub(super) removed: Option<Vec<u64>>,
 }
 
+/// A server's request to a gateway.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(super) enum ServerRequest {
+    /// The topics on which the server has published the gateway's wills.
+    Published(Vec<String>),
+    /// The unpublished wills of the board that the gateway replaces.
+    Inherit { inherited: Vec<ExportedWill> },
+}
+
 pub(super) fn checksum(wills: &[ExportedWill]) -> u64 {
     wills.iter().fold(0, |sum, will| sum.wrapping_add(will.key))
 }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ledger::{Job, Review, Task, WillLedger};
-use super::message::{ExportedWill, REPORT_DELAY, WillUpdate, call};
+use super::message::{ExportedWill, REPORT_DELAY, ServerRequest, WillUpdate, call};
 use crate::session::host::Host;
 use crate::session::wills::LOSS_NAME;
 
@@ -133,7 +133,7 @@ impl WillServer {
         };
         let is_alone = !members.iter().any(answers);
         let mut ledger = self.ledger.lock();
-        ledger.forget(&|id| !present.contains(id) && operator.mesh().is_retired(id));
+        ledger.retire(Instant::now(), &|id| !present.contains(id) && operator.mesh().is_retired(id));
         ledger.review(Instant::now(), &|id| present.contains(id), is_alone)
     }
 
@@ -162,6 +162,10 @@ impl WillServer {
                 !join_all(publishing).await.contains(&false)
             }
             Task::Report(topics) => self.report(job.gateway, topics).await,
+            Task::HandOver(wills) => {
+                let request = serde_json::to_vec(&ServerRequest::Inherit { inherited: wills.clone() });
+                call(self.host.node(), job.gateway, request.unwrap_or_default()).await.is_some()
+            }
         };
         self.ledger.lock().finish(&job, has_succeeded, Instant::now());
         self.changed.notify_one();

@@ -10,7 +10,7 @@ use macula::plugin::Rejection;
 use macula::pubsub::Scope;
 use macula::{Call, HandlerError, NodeId, Reply};
 use macula_gateway_clients::hash::hash;
-use macula_gateway_clients::publish::Will;
+use macula_gateway_clients::publish::{Ingress, Will, publish_as};
 use macula_gateway_clients::users::Rights;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
@@ -18,7 +18,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::correction::correct_statuses;
-use super::message::{BACKOFF, BYTES_MAX, ExportedWill, WILLS_MAX, WillUpdate, call, checksum};
+use super::message::{
+    BACKOFF, BYTES_MAX, ExportedWill, ServerRequest, WILLS_MAX, WillUpdate, call, checksum,
+};
 use crate::session::host::Host;
 use crate::session::state::Session;
 use crate::session::wills::Wills;
@@ -196,10 +198,41 @@ impl WillUploader {
         if !self.host.node().operator().proxy().will_keepers().contains_key(&call.caller) {
             return Err(HandlerError::new("the caller does not keep this gateway's wills"));
         }
-        let topics: Vec<String> =
-            serde_json::from_slice(&call.payload).map_err(|error| HandlerError::new(error.to_string()))?;
-        self.on_published(&topics).await;
+        match serde_json::from_slice(&call.payload).map_err(|error| HandlerError::new(error.to_string()))? {
+            ServerRequest::Published(topics) => self.on_published(&topics).await,
+            ServerRequest::Inherit { inherited } => boxed(self.inherit(call.caller, &inherited)).await?,
+        }
         Ok(Reply::default())
+    }
+
+    /// Publishes the wills of a replaced board's clients that have not connected to this one.
+    async fn inherit(&self, server: NodeId, wills: &[ExportedWill]) -> Result<(), HandlerError> {
+        let node = self.host.node();
+        let namespace = &self.host.router().namespace;
+        self.review().await;
+        let mut has_exported = false;
+        for exported in wills.iter().take(WILLS_MAX) {
+            let Some(will) = exported.will.read() else { continue };
+            let mut message = will.with_id(exported.key.into()).message.starting_now().through_outbox();
+            let topic = message.topic.clone();
+            let may_publish = |id| self.allows(id, Right::Publish, topic.as_str());
+            if !self.scope.may_leave(self.scope.realm(), &topic)
+                || !may_publish(server)
+                || !may_publish(node.node_id())
+            {
+                continue;
+            }
+            has_exported = true;
+            if self.current.lock().has_had_will(topic.as_str()) {
+                continue;
+            }
+            message.topic = namespace.local_name(&topic);
+            let ingress = Ingress::Mqtt(self.host.replication().publishing(&topic));
+            let published = publish_as(node, None, message, ingress).await;
+            published.map_err(|error| HandlerError::new(error.to_string()))?;
+        }
+        // The site's settings may have yet to arrive.
+        if has_exported { Ok(()) } else { Err(HandlerError::new("the gateway exports none of these topics")) }
     }
 
     async fn on_published(&self, topics: &[String]) {
@@ -272,6 +305,10 @@ impl CurrentWills {
             }
         }
         self.withdrawn.truncate(WILLS_MAX);
+    }
+
+    fn has_had_will(&self, topic: &str) -> bool {
+        self.withdrawn.iter().any(|it| it == topic) || self.wills.iter().any(|it| it.will.topic == topic)
     }
 
     fn has_had_retained_will(&self, topic: &str) -> bool {

@@ -213,6 +213,27 @@ async fn both_sides_agree_on_a_device_that_leaves_during_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_board_that_is_replaced_at_once_leaves_its_wills_to_the_new_one() {
+    let world = world();
+    let server = will_server(&world).await;
+    let lan = world.lan(1);
+    let old = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    let _plug = plug(&old).await;
+    let new_lan = world.lan(2);
+    let new = world.scoped(&new_lan, "new").set("scope.name", "van");
+    let new = new.ticket(&ticket(&server, &new_lan).await);
+    sleep(MINUTE).await;
+    lan.change_router(|router| router.blocks = |_| true);
+
+    let new = start(new).await;
+    sleep(5 * SECOND).await;
+    server.node().operator().replace_site(old.node().node_id(), new.node().node_id()).await.unwrap();
+    sleep(3 * MINUTE).await;
+    assert_eq!(retained(&new, "#").await, ["z/plug bye"]);
+    assert_eq!(retained(&server, "#").await, ["sites/van/z/plug bye"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_retained_will_passes_to_a_new_board_and_ends_with_the_site() {
     let world = world();
     let server = will_server(&world).await;
