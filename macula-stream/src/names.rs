@@ -31,7 +31,7 @@ pub(crate) fn remedy(name: &str, owner: &NodeId, realm: &str) -> String {
             "restore its node and its log's quorum, or end it with `macula_ctl log stop-capture {log}{realm}`"
         )
     } else if name.starts_with(UNROUTED_QUEUE) {
-        "connect this node to its mesh, or after a restore to all its sites".into()
+        "connect this node to its mesh".into()
     } else if name == GATEWAY_SUBSCRIPTION {
         format!("start that gateway, or retire it with `macula_ctl outbox discard {owner}`")
     } else if name.starts_with(LINK_PREFIX) {

@@ -17,7 +17,6 @@ use crate::interest::Matches;
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
 use crate::store::{Entry, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
-use crate::unrouted::Deferral;
 use crate::{DurableError, Exemption, Outgoing, SeriesLink, position, unrouted};
 
 /// How long a publish that is not local first waits for a subscribing node before falling back to syncing the outbox.
@@ -81,8 +80,8 @@ impl Shared {
         unknown.retain(|side| self.may_concern(*side, &message, &readers));
         let is_unrouted = !unknown.is_empty();
         let side_of = |node: &NodeId| self.matcher.boundary.side_of(node);
-        let deferral = if is_unrouted { Deferral::load(&self.store.ledger()) } else { Deferral::NONE };
-        let is_deferred = |node: &NodeId| unknown.contains(&side_of(node)) && deferral.includes(node);
+        let caught_up = if is_unrouted { unrouted::caught_up(&self.store.ledger()) } else { Vec::new() };
+        let is_deferred = |node: &NodeId| unknown.contains(&side_of(node)) && !caught_up.contains(node);
         let mut groups = if is_unrouted { self.groups_at(&message, &is_deferred) } else { Vec::new() };
         let mut distant_groups = Vec::new();
         if is_local_first && self.matcher.boundary.0.is_some() && !unknown.contains(&Side::Mesh) {
@@ -109,7 +108,7 @@ impl Shared {
             return Err(DurableError::Closed);
         }
         if unknown.iter().any(|side| !self.unrouted.is_active_for(*side))
-            || (is_unrouted && Deferral::load(&ledger) != deferral)
+            || (is_unrouted && unrouted::caught_up(&ledger) != caught_up)
         {
             // The message may have been matched before the subscriptions arrived.
             drop(ledger);
@@ -203,8 +202,7 @@ impl Shared {
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        let has_unknown_proxies = matches!(deferral, Deferral::AllBut(_));
-        ordinals.extend(has_unknown_proxies.then(|| (position::unknown_proxy(), 0)));
+        ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
         let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
             Some(entry) => {
                 position::with_series(position::encode(entry.run, entry.index, &ordinals), &series)

@@ -586,22 +586,6 @@ impl<T: Transport> Durable<T> {
         }
     }
 
-    /// Keeps the acknowledged messages for each of `nodes` until this node has compared its subscriptions with theirs, also across
-    /// restarts. A restored node needs this if no other member knows them. It has no effect on a node with a scope.
-    pub fn hold_for(&self, nodes: Vec<NodeId>) {
-        self.shared.unrouted.hold_for(&mut self.shared.store.ledger(), nodes);
-    }
-
-    /// Returns the nodes for which messages are [held](Self::hold_for).
-    pub fn held_for(&self) -> Vec<NodeId> {
-        self.shared.unrouted.awaited()
-    }
-
-    /// Routes the messages that are [held](Self::hold_for) for `node` by those of its subscriptions that are known.
-    pub fn release(&self, node: &NodeId) {
-        self.shared.unrouted.stop_awaiting(node);
-    }
-
     /// Returns the other nodes whose subscriptions show that they claim this node's scope, including absent ones.
     pub fn scope_claimants(&self) -> Vec<NodeId> {
         self.shared.scope_claimants()
@@ -609,7 +593,7 @@ impl<T: Transport> Durable<T> {
 
     /// Records that the node has joined its mesh, or has found that it is the first member.
     pub fn set_joined(&self) {
-        self.shared.unrouted.on_joined(&mut self.shared.store.ledger());
+        self.shared.unrouted.on_joined(&self.shared.store.ledger());
     }
 
     /// Returns a counter that identifies the current set of subscriptions, or zero if there are none. An answer of

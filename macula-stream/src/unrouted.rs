@@ -5,14 +5,10 @@
 //!
 //! The nodes of a site must not wait for the uplink, but may all be new and unaware of further ones. Each therefore
 //! *catches up* as soon as it is known: it gets copies of the queued messages, and bypasses the queues from then on.
-//!
-//! A restored node uses the same queue for a given set of nodes, each of which catches up after its first comparison.
 
 mod assessment;
-mod deferral;
 mod replay;
 
-use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -21,11 +17,10 @@ use tokio::sync::watch;
 
 use self::assessment::UNCERTAINTY_MAX;
 pub use self::assessment::{JoinView, TableSources};
-pub(crate) use self::deferral::Deferral;
 use crate::boundary::Side;
 use crate::config::DurableConfig;
 use crate::names::{UNROUTED_QUEUE, UNROUTED_SCOPE_QUEUE};
-use crate::store::{COMPARED_KEY, Destination, HELD_KEY, Ledger, Reader, ReaderId};
+use crate::store::{CAUGHT_UP_KEY, COMPARED_KEY, Destination, Ledger, Reader, ReaderId};
 
 /// A node's progress in learning the subscriptions of its mesh.
 pub(crate) struct Unrouted {
@@ -56,8 +51,6 @@ struct JoinProgress {
     is_joining: bool,
     /// Whether the node may be its own seed, and has not met a peer that supports durable subscriptions.
     may_be_first: bool,
-    /// The nodes whose tables a restored node is waiting for.
-    awaited: BTreeSet<NodeId>,
 }
 
 /// A guard for the duration of a [late join](Unrouted::begin_join).
@@ -82,38 +75,7 @@ impl Unrouted {
         if config.has_seeds && is_new(ledger) {
             unrouted.activate();
         }
-        if let Deferral::Only(held) = Deferral::load(ledger) {
-            unrouted.await_tables(held);
-        }
         unrouted
-    }
-
-    /// Starts keeping messages for `nodes`, unless this node has a scope or is new.
-    pub(crate) fn hold_for(&self, ledger: &mut Ledger, nodes: Vec<NodeId>) {
-        let is_learning = self.is_active() && matches!(Deferral::load(ledger), Deferral::AllBut(_));
-        if nodes.is_empty() || self.has_scope || is_learning {
-            return;
-        }
-        // A node that has founded its mesh lacks the key.
-        ledger.set_metadata(COMPARED_KEY, vec![1]);
-        Deferral::Only(nodes.clone()).save(ledger);
-        self.await_tables(nodes);
-    }
-
-    fn await_tables(&self, nodes: Vec<NodeId>) {
-        self.progress.send_modify(|progress| {
-            progress.is_informed = true;
-            progress.awaited = BTreeSet::from_iter(nodes);
-        });
-        self.is_active[Side::Mesh as usize].store(true, Release);
-    }
-
-    pub(crate) fn awaited(&self) -> Vec<NodeId> {
-        self.progress.borrow().awaited.iter().copied().collect()
-    }
-
-    pub(crate) fn stop_awaiting(&self, node: &NodeId) {
-        self.progress.send_if_modified(|progress| progress.awaited.remove(node));
     }
 
     /// Starts keeping messages, if a node that has never had a peer's table begins to join a mesh.
@@ -158,7 +120,6 @@ impl Unrouted {
 
     /// Records that this node has all announcements of a peer.
     pub(crate) fn on_compared(&self, peer: NodeId, uncertainty: u32) {
-        self.stop_awaiting(&peer);
         if self.is_active() || self.progress.borrow().sources.0.is_empty() {
             self.progress.send_modify(|progress| progress.sources.insert(peer, uncertainty));
         }
@@ -211,12 +172,12 @@ impl Unrouted {
         self.uncertainty() != before && self.progress.borrow().sources.has_new_node()
     }
 
-    pub(crate) fn on_joined(&self, ledger: &mut Ledger) {
+    pub(crate) fn on_joined(&self, ledger: &Ledger) {
         self.progress.send_modify(|progress| progress.has_joined = true);
         self.finish_if_empty(ledger);
     }
 
-    fn finish_if_empty(&self, ledger: &mut Ledger) {
+    fn finish_if_empty(&self, ledger: &Ledger) {
         self.progress.send_modify(|progress| {
             for side in Side::ALL {
                 if progress.knows(side) && first_queue(ledger, side).is_none() {
@@ -224,9 +185,6 @@ impl Unrouted {
                 }
             }
         });
-        if !self.is_active() && ledger.has_metadata(HELD_KEY) {
-            ledger.set_metadata(HELD_KEY, Vec::new());
-        }
     }
 
     /// Returns a side whose queues can be emptied.
@@ -244,7 +202,7 @@ impl JoinProgress {
     /// Returns whether the node knows the subscriptions on one side.
     fn knows(&self, side: Side) -> bool {
         let has_table = self.is_informed || (side == Side::Scope && self.knows_scope);
-        self.has_joined && !self.is_joining && self.awaited.is_empty() && (has_table || self.may_be_first)
+        self.has_joined && !self.is_joining && (has_table || self.may_be_first)
     }
 }
 
@@ -257,6 +215,12 @@ impl Drop for Joining<'_> {
 fn is_new(ledger: &Ledger) -> bool {
     // Older releases do not record the comparison.
     !ledger.has_metadata(COMPARED_KEY) && ledger.readers().all(|(_, reader)| reader.destination.is_local())
+}
+
+/// Returns the nodes that have caught up.
+pub(crate) fn caught_up(ledger: &Ledger) -> Vec<NodeId> {
+    let ids = ledger.metadata_at(CAUGHT_UP_KEY).chunks(size_of::<NodeId>());
+    ids.filter_map(|id| NodeId::try_from(id).ok()).collect()
 }
 
 const fn queue_name(side: Side) -> &'static str {

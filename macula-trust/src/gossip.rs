@@ -343,11 +343,6 @@ impl TrustStore {
         table.segments.ignores_deployment && table.certified_segment().is_some()
     }
 
-    /// Returns the nodes that have a [segment](Self::segment_of).
-    pub fn segmented_nodes(&self) -> Vec<NodeId> {
-        self.shared.table.read().segmented_nodes()
-    }
-
     /// Returns the gossip metrics.
     pub fn metrics(&self) -> &NoticeMetrics {
         &self.shared.metrics

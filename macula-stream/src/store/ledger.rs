@@ -43,8 +43,6 @@ pub(crate) const TIMELINE_KEY: u64 = u64::from_be_bytes(*b"timeline");
 pub(crate) const COMPARED_KEY: u64 = u64::from_be_bytes(*b"compared");
 /// The metadata key of the nodes that have [caught up](crate::unrouted) with a new node's messages.
 pub(crate) const CAUGHT_UP_KEY: u64 = u64::from_be_bytes(*b"caughtup");
-/// The metadata key of the nodes for which a restored node [holds](crate::Durable::hold_for) its messages.
-pub(crate) const HELD_KEY: u64 = u64::from_be_bytes(*b"held-for");
 
 pub(crate) struct Ledger {
     pub(super) state: State,
@@ -230,9 +228,7 @@ impl Ledger {
         self.state
             .metadata
             .iter()
-            .filter(|(key, _)| {
-                ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY, CAUGHT_UP_KEY, HELD_KEY].contains(key)
-            })
+            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY, CAUGHT_UP_KEY].contains(key))
             .map(|(_, value)| value.as_slice())
     }
 

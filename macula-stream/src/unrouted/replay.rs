@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use macula_proto::{NodeId, Realm};
 use tokio::time::{Duration, sleep};
 
-use super::{Deferral, first_queue, is_queue_for};
+use super::{caught_up, first_queue, is_queue_for};
 use crate::boundary::Side;
 use crate::groups::message_id;
 use crate::message::Content;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, Position, ReaderId};
+use crate::store::{CAUGHT_UP_KEY, Entry, Ledger, Position, ReaderId};
 use crate::timeline::Recipient;
 use crate::{DropReason, DurableError, Outgoing};
 
@@ -43,9 +43,9 @@ impl Shared {
     /// Moves one batch from a side's queues to its nodes.
     async fn drain_side(&self, side: Side) {
         let Some((queue, realm)) = self.next_unrouted_queue(side) else { return };
-        let deferral = Deferral::load(&self.store.ledger());
+        let served = caught_up(&self.store.ledger());
         let recipients =
-            |node: &NodeId| self.matcher.boundary.side_of(node) == side && deferral.includes(node);
+            |node: &NodeId| self.matcher.boundary.side_of(node) == side && !served.contains(node);
         let mut on_copied = |ledger: &mut Ledger, entry: &Entry| dequeue(ledger, queue, entry);
         let copied = self.copy_batch(Position::front(queue), &realm, &recipients, &mut on_copied).await;
         pause_after_error(copied).await;
@@ -59,12 +59,7 @@ impl Shared {
         if !has_joined || !self.unrouted.is_active_for(side) {
             return Vec::new();
         }
-        let served = match Deferral::load(&ledger) {
-            Deferral::AllBut(served) => served,
-            Deferral::Only(held) => {
-                return held.into_iter().filter(|node| !progress.awaited.contains(node)).collect();
-            }
-        };
+        let served = caught_up(&ledger);
         let owners = ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner());
         let mut behind = Vec::new();
         for node in owners.chain(progress.sources.nodes()) {
@@ -110,9 +105,9 @@ impl Shared {
                 return Some((id, Realm::from_wire(&reader.destination.realm).unwrap_or_default()));
             }
         }
-        let mut deferral = Deferral::load(&ledger);
-        deferral.exclude(nodes);
-        deferral.save(&mut ledger);
+        let mut served = ledger.metadata_at(CAUGHT_UP_KEY).to_vec();
+        nodes.iter().for_each(|node| served.extend_from_slice(node.as_bytes()));
+        ledger.set_metadata(CAUGHT_UP_KEY, served);
         ledger.request_sync();
         self.store.wake_writer();
         None
@@ -127,7 +122,7 @@ impl Shared {
             }
             ledger.remove_reader(queue, DropReason::Deleted);
         }
-        self.unrouted.finish_if_empty(&mut ledger);
+        self.unrouted.finish_if_empty(&ledger);
         None
     }
 

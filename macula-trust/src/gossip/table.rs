@@ -371,10 +371,6 @@ impl Table {
         self.segments.candidate(local, &self.certificates.get(local)?.claims)
     }
 
-    pub(super) fn segmented_nodes(&self) -> Vec<NodeId> {
-        self.certificates.keys().copied().filter(|id| self.segment_of(id).is_some()).collect()
-    }
-
     pub(super) fn is_hidden_from(&self, id: &NodeId, peer: &NodeId) -> bool {
         self.segment_of(peer).is_some_and(|own| self.segment_of(id).is_some_and(|other| own != other))
     }

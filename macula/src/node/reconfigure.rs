@@ -6,7 +6,7 @@ use macula_config::check::{self, OWN_FILES};
 use macula_proto::report;
 
 use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, ConfigLedger, Entry, Raw, redacted};
-use crate::node::wiring::{durable, segments, tags};
+use crate::node::wiring::{durable, tags};
 use crate::{Node, Operator};
 
 impl Node {
@@ -123,7 +123,7 @@ impl Node {
         }
         self.inner.authorization.configure(&config);
         if is_changed("security.policy_from_mesh") {
-            segments::update_tag(&self.inner.core);
+            tags::update_segment(&self.inner.core);
         }
         if is_changed("bootstrap.seeds") {
             self.inner.discovery.set_configured_seeds(&config.bootstrap.seeds);

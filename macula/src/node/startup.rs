@@ -74,7 +74,7 @@ use crate::node::wiring::certificates::Certificates;
 use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::multicast::MulticastNode;
-use crate::node::wiring::restoration::{Restoration, hold};
+use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
 use crate::node::wiring::{durable, enrolment, network, tags, upgrade};
@@ -288,7 +288,6 @@ fn open(
     )?;
     tags::apply(&core, &config, groups.replica_tag(), data.is_some());
     tags::follow_policy(&core, &authorization);
-    hold::begin(&core, restoration.as_deref());
     let discovery = discovery(&config, &core, &groups, clock.clone(), data.as_ref(), seed.wrapping_add(2));
     let certificates =
         Certificates::open(&config, data.as_ref(), &core, &credentials, &discovery, &authorization.gate)?;
@@ -414,10 +413,11 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
     supervisor.spawn(task::SITES, move |stop| sites.clone().run(stop))?;
     if let Some(restoration) = inner.restoration.clone() {
         let sites = inner.sites.clone();
-        let core = inner.core.clone();
+        let directory = inner.core.directory.clone();
+        let durable = inner.core.durable.clone();
         let clock = inner.clock.clone();
         supervisor.spawn(task::RESTORE, move |stop| {
-            restoration.clone().run(sites.clone(), core.clone(), clock.clone(), stop)
+            restoration.clone().run(sites.clone(), directory.clone(), durable.clone(), clock.clone(), stop)
         })?;
     }
     if let Some(data) = inner.data.as_ref().filter(|data| !is_confirmed(data.path())) {

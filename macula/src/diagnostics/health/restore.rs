@@ -9,7 +9,7 @@ use macula_proto::{Clock as _, SystemClock};
 use time::UtcDateTime;
 
 use crate::Node;
-use crate::node::wiring::restoration::{ADVICE, named};
+use crate::node::wiring::restoration::ADVICE;
 
 /// Time for which a restore is reported after the node has resumed.
 const REPORTED_FOR: Duration = Duration::from_hours(7 * 24);
@@ -47,17 +47,9 @@ impl Node {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), "synchronize the clock"));
         }
         if let Some(wait) = restoration.member_wait_reason() {
-            return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), ADVICE));
-        }
-        let sites = self.inner.core.durable.held_for();
-        if !sites.is_empty() {
-            let message =
-                format!("this restored node keeps its messages until {} has returned. {gap}", named(&sites));
-            return Some(Finding::warning(
-                RESTORE,
-                message,
-                "retire a site that is gone, or run `macula_ctl resume`",
-            ));
+            let risk =
+                "Until then it may store nothing for their subscriptions that are newer than the backup";
+            return Some(Finding::warning(RESTORE, format!("{wait}. {risk}. {gap}"), ADVICE));
         }
         let age = Duration::from_millis(SystemClock::default().unix().0.saturating_sub(record.restored_ms));
         (age < REPORTED_FOR)

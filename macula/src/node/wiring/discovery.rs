@@ -98,7 +98,7 @@ impl Discovery {
             }
             let mut events = core.membership.subscribe();
             let view = self.join_view();
-            if boxed(segments::learn_if_declined(core, &view.servers)).await {
+            if boxed(self.learn_hidden(&view.servers)).await {
                 core.durable.assess_sources(&sources, view);
             }
             tokio::select! {
@@ -107,6 +107,20 @@ impl Discovery {
                 () = sleep_until(Instant::now() + ASSESSMENT_INTERVAL) => {}
             }
         }
+    }
+
+    /// Lets a new node that declines its segment learn what `servers` hid before they had its member entry. Returns `false` if
+    /// that has to be repeated.
+    async fn learn_hidden(&self, servers: &[NodeId]) -> bool {
+        let core = self.core();
+        if core.peer_view.trust_store.declines_segment() {
+            for server in servers.iter().filter(|id| core.transport.is_connected(id)) {
+                if !segments::learn_from(&core.gossip, &core.durable, *server).await {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     fn join_view(&self) -> JoinView {

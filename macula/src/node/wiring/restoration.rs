@@ -11,7 +11,6 @@
 //! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
 //! [`Restoration::clock_wait_reason`] holds them back while that clock is evidently behind.
 
-pub(crate) mod hold;
 pub(crate) mod record;
 
 use std::collections::BTreeSet;
@@ -21,6 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Clock, NodeId, SystemClock, UnixMillis};
+use macula_stream::Durable;
+use macula_transport::AnyTransport;
 use macula_transport::QuicTransport;
 use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
@@ -31,7 +32,7 @@ use self::record::{RestoreRecord, record_generation};
 use super::sites::SiteKeeper;
 use crate::Operator;
 use crate::data_dir::DataDir;
-use crate::node::core::Core;
+use crate::layers::AnyDirectory;
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -137,8 +138,10 @@ impl Restoration {
                 "this node was restored from a backup, and waits for its clock, which is {clock_lag_secs} s behind the members'"
             ));
         }
+        let mut names: Vec<String> = unseen.iter().take(NAMED_MAX).map(|id| id.short().to_string()).collect();
+        names.extend((unseen.len() > NAMED_MAX).then(|| format!("{} more", unseen.len() - NAMED_MAX)));
         let members =
-            if unseen.is_empty() { "the members that it may have had".into() } else { named(unseen) };
+            if names.is_empty() { "the members that it may have had".into() } else { names.join(", ") };
         Some(format!("this node was restored from a backup, and has yet to hear from {members}"))
     }
 
@@ -161,11 +164,11 @@ impl Restoration {
     pub(crate) async fn run(
         self: Arc<Self>,
         sites: Arc<SiteKeeper>,
-        core: Core,
+        directory: AnyDirectory,
+        durable: Durable<AnyTransport>,
         boot_clock: Arc<dyn Clock>,
         stop: CancellationToken,
     ) {
-        let Core { directory, durable, .. } = &core;
         let restored_at = UnixMillis(self.record().restored_ms);
         let wait = async {
             while !self.has_resumed() {
@@ -194,7 +197,7 @@ impl Restoration {
             }
             std::future::pending::<()>().await;
         };
-        stop.run_until_cancelled(async { tokio::join!(wait, hold::review(&core, &self)) }).await;
+        stop.run_until_cancelled(wait).await;
     }
 
     /// Ends the [wait for the clock](Self::clock_wait_reason), and returns whether there was one.
@@ -230,13 +233,6 @@ impl Restoration {
     }
 }
 
-/// Returns the first few ids, and the number of the others.
-pub(crate) fn named(nodes: &[NodeId]) -> String {
-    let mut names: Vec<String> = nodes.iter().take(NAMED_MAX).map(|id| id.short().to_string()).collect();
-    names.extend((nodes.len() > NAMED_MAX).then(|| format!("{} more", nodes.len() - NAMED_MAX)));
-    names.join(", ")
-}
-
 /// Restored and copied nodes.
 impl Operator<'_> {
     /// Lets a restored node stop waiting for the members that it may have had, and returns whether it was waiting.
@@ -257,7 +253,7 @@ impl Operator<'_> {
         let Some(restoration) = self.node.inner.restoration.as_ref().filter(|it| !it.is_isolated) else {
             return Ok(false);
         };
-        let was_waiting = !restoration.has_resumed() || !self.node.inner.core.durable.held_for().is_empty();
+        let was_waiting = !restoration.has_resumed();
         let confirm = |record: &mut RestoreRecord| {
             record.has_resumed = true;
             record.is_confirmed = true;

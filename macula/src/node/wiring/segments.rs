@@ -11,9 +11,7 @@ use macula_trust::gossip::{SegmentChange, TrustStore};
 use macula_trust::policy::Policy;
 
 use crate::layers::AnyMembership;
-use crate::node::core::Core;
 use crate::node::wiring::gossip::NodeGossip;
-use crate::node::wiring::tags;
 
 #[derive(Debug)]
 pub(crate) struct SegmentVisibility(pub(crate) TrustStore);
@@ -80,25 +78,6 @@ pub(crate) fn prepare<'a>(
 /// Fetches the certificates and the subscriptions that `peer` shows to this node. Returns whether it has got them all.
 pub(crate) async fn learn_from(gossip: &NodeGossip, durable: &Durable<AnyTransport>, peer: NodeId) -> bool {
     gossip.learn_from(peer).await && durable.learn_from(peer).await
-}
-
-/// Lets a new node that declines its segment learn what `servers` hid before they had its member entry. Returns `false` if that has
-/// to be repeated.
-pub(crate) async fn learn_if_declined(core: &Core, servers: &[NodeId]) -> bool {
-    if core.peer_view.trust_store.declines_segment() {
-        for server in servers.iter().filter(|id| core.transport.is_connected(id)) {
-            if !learn_from(&core.gossip, &core.durable, *server).await {
-                return false;
-            }
-        }
-    }
-    true
-}
-
-pub(crate) fn update_tag(core: &Core) {
-    if core.membership.supports_tags() {
-        tags::set_reserved(core, SEGMENT_TAG, tag(&core.peer_view.trust_store));
-    }
 }
 
 /// Returns the value of this node's [`SEGMENT_TAG`].

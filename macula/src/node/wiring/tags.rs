@@ -95,6 +95,13 @@ pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
     });
 }
 
+/// Publishes this node's segment after a change of `security.policy_from_mesh`.
+pub(crate) fn update_segment(core: &Core) {
+    if core.membership.supports_tags() {
+        set_reserved(core, SEGMENT_TAG, segments::tag(&core.peer_view.trust_store));
+    }
+}
+
 /// Sets or removes one reserved tag. It is left out if it does not fit.
 pub(crate) fn set_reserved(core: &Core, name: &str, value: Option<String>) {
     set_all_reserved(core, [(name, value)]);
