@@ -342,6 +342,18 @@ async fn rebuilt_server_founds_a_group_with_larger_tokens() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_sites_follow_the_group_of_a_rebuilt_server() {
+    let mut mesh = Mesh::fleet(23, 1, 2).await;
+    mesh.succeed_founder(Succession { is_rebuilt: true, is_reported: false }).await;
+    mesh.log(3).append("first again").await.unwrap();
+    let founded = mesh.node(3).default_client().agent.info().unwrap();
+    mesh.node(2).default_client().agent.learn(mesh.node(3).me(), &founded);
+    sleep(SETTLING).await;
+    assert_eq!(mesh.hosts[2].status().unwrap().group, Some(founded.group));
+    assert!(mesh.hosts[1..].iter().all(|host| host.status().unwrap().foreign.is_none()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn rebuilt_server_grants_at_once_if_it_has_outlived_the_old_leases() {
     let mut mesh = Mesh::new(25);
     let config = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };

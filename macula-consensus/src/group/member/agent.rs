@@ -388,6 +388,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         !report.is_diversion(previous, !self.misses_group())
     }
 
+    /// Returns whether this node has no replica, and all voters of its group are gone.
+    fn is_client_of_lost_group(&self) -> bool {
+        let Some(GroupInfo { voters, .. }) = self.known().filter(|_| self.replica().is_none()) else {
+            return false;
+        };
+        !voters.is_empty() && voters.iter().all(|voter| self.env.peers.is_gone(&voter.node))
+    }
+
     /// Merges the group information reported by `from`.
     pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
         let report = GroupReport {
@@ -398,6 +406,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             peers: &*self.env.peers,
             guard: &self.guard,
         };
+        if self.is_client_of_lost_group() && self.group_id() != Some(reported.group) && self.adopts(&report) {
+            // Its next request would do the same. Until then, it would report a conflict that nobody can resolve.
+            self.forget_info();
+        }
         if self.group_id().is_none() && !self.adopts(&report) {
             return;
         }
