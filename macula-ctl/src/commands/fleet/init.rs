@@ -62,7 +62,8 @@ pub(super) async fn init(client: &Client, args: &FleetInit) -> Result<(), CliErr
 
     let fleet: Fleet = client.get(ROUTE).await?;
     if fleet.version == 0 && !mesh.holders.is_empty() {
-        let text = "this node is a further server, and gets the fleet file once another server has one";
+        let text = "this node is a further server, and gets the fleet file once another server has one\n  \
+                    If it replaces the only one, run `macula_ctl fleet apply` with your copy of fleet.toml.";
         return output::done(&json!({ "mesh": mesh.name }), text);
     }
     write_new(FLEET_FILE, if fleet.version == 0 { include_str!("fleet.toml") } else { &fleet.text })?;
