@@ -6,6 +6,7 @@ use bytes::Bytes;
 use macula::gateway::WILLS_PROCEDURE;
 use macula::rpc::CallRequest;
 use macula::{Node, NodeId};
+use macula_gateway_clients::publish::Outgoing;
 use macula_proto::Backoff;
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,11 @@ pub(super) struct ExportedWill {
 }
 
 impl ExportedWill {
+    /// Returns the message to publish now, or `None` if the will is malformed.
+    pub(super) fn message(&self) -> Option<Outgoing> {
+        Some(self.will.read()?.with_id(self.key.into()).message.starting_now().through_outbox())
+    }
+
     /// Returns the size in a request.
     pub(super) fn bytes(&self) -> usize {
         serde_json::to_vec(self).map_or(0, |json| json.len())

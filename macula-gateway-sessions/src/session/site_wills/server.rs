@@ -179,8 +179,9 @@ impl WillServer {
             node.operator().record_loss(LOSS_NAME, reason, 1);
             true
         };
-        let Some(will) = exported.will.read() else { return lose(DropReason::Rejected, "it is malformed") };
-        let mut message = will.with_id(exported.key.into()).message.starting_now().through_outbox();
+        let Some(mut message) = exported.message() else {
+            return lose(DropReason::Rejected, "it is malformed");
+        };
         let topic = &message.topic;
         if !node.operator().allows(&Principal::Node(gateway), &node.realm(), Right::Publish, topic.as_str()) {
             return lose(DropReason::Forbidden, &format!("the site may not publish on `{topic}`"));

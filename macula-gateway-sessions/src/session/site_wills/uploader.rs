@@ -212,8 +212,7 @@ impl WillUploader {
         self.review().await;
         let mut has_exported = false;
         for exported in wills.iter().take(WILLS_MAX) {
-            let Some(will) = exported.will.read() else { continue };
-            let mut message = will.with_id(exported.key.into()).message.starting_now().through_outbox();
+            let Some(mut message) = exported.message() else { continue };
             let topic = message.topic.clone();
             let may_publish = |id| self.allows(id, Right::Publish, topic.as_str());
             if !self.scope.may_leave(self.scope.realm(), &topic)

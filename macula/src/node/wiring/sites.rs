@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula_membership::{EventError, MemberState, Membership as _, SEGMENT_TAG};
+use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
 use macula_transport::Transport as _;
@@ -29,7 +29,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
 use crate::node::wiring::saved_members::SavedMembers;
-use crate::node::wiring::{segments, tags};
+use crate::node::wiring::tags;
 
 /// Time for which changes are collected before the roster is updated, for each entry that an update has to visit.
 const UPDATE_DELAY_PER_ENTRY: Duration = Duration::from_millis(2);
@@ -192,7 +192,7 @@ impl SiteKeeper {
             let mut members = self.core.membership.subscribe();
             certificates.mark_unchanged();
             // A new certificate may have changed this node's segment.
-            tags::set_reserved(&self.core, SEGMENT_TAG, segments::tag(&self.core.peer_view.trust_store));
+            tags::update_segment(&self.core);
             let threshold = if self.is_server() { Unsaved::Presence } else { Unsaved::Identity };
             let is_due = self.updated().unsaved >= threshold;
             let delay = writes.delay(WRITE_RATE, self.clock.now()).filter(|_| is_due);

@@ -95,7 +95,7 @@ pub(crate) fn follow_policy(core: &Core, authorization: &Authorization) {
     });
 }
 
-/// Publishes this node's segment after a change of `security.policy_from_mesh`.
+/// Publishes this node's segment after a change of its certificate or of `security.policy_from_mesh`.
 pub(crate) fn update_segment(core: &Core) {
     if core.membership.supports_tags() {
         set_reserved(core, SEGMENT_TAG, segments::tag(&core.peer_view.trust_store));
