@@ -406,7 +406,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             peers: &*self.env.peers,
             guard: &self.guard,
         };
-        if self.is_client_of_lost_group() && self.group_id() != Some(reported.group) && self.adopts(&report) {
+        if self.group_id() != Some(reported.group) && self.is_client_of_lost_group() && self.adopts(&report) {
             // Its next request would do the same. Until then, it would report a conflict that nobody can resolve.
             self.forget_info();
         }
