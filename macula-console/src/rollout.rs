@@ -5,6 +5,7 @@
 
 pub(crate) mod files;
 mod plan;
+mod reports;
 mod request;
 
 use std::collections::HashMap;
@@ -23,12 +24,12 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use self::plan::{Plan, RequestError, Step};
+use self::reports::SavedReports;
 use crate::api::{Assignment, AssignmentStatus, Fleet, SettingsState};
 use crate::failure::Failure;
 use crate::fields::now_ms;
 
 const FLEET_FILE: &str = "fleet.json";
-const PROGRESS_FILE: &str = "fleet-sites.json";
 const ASSIGNMENT_ROUTE: &str = "/v1/assignment";
 
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -55,6 +56,8 @@ struct DesiredState {
     file: FleetFile,
     sites: Plan,
     servers: Plan,
+    /// `None` if the node has no data directory.
+    saved_reports: Option<SavedReports>,
     has_unsaved_reports: bool,
     /// The time before which reports are saved only for the sake of a stage.
     next_save: Option<Instant>,
@@ -83,10 +86,9 @@ impl Rollout {
                 tracing::warn!(%error, "the sites keep their settings until a fleet file is applied again");
             }
         }
-        for (id, reported) in files::load::<Vec<(String, AssignmentStatus)>>(node, PROGRESS_FILE) {
-            if let Ok(id) = id.parse() {
-                desired.sites.sites.entry(id).or_default().reported = reported;
-            }
+        desired.saved_reports = node.operator().data_dir().map(SavedReports::open);
+        for (id, reported) in desired.saved_reports.iter().flat_map(SavedReports::reports) {
+            desired.sites.sites.entry(*id).or_default().reported = reported.clone();
         }
         Arc::new(Self { node: node.downgrade(), desired: desired.into(), has_work: Notify::new() })
     }
@@ -178,7 +180,7 @@ impl Rollout {
         let is_stage = batch > 0 && steps.iter().any(|(_, step)| *step == Step::Assign);
         if is_stage || desired.has_unsaved_reports && desired.next_save.is_none_or(|at| at <= Instant::now())
         {
-            desired.save_reports(node);
+            desired.save_reports();
         }
         for (id, step) in steps {
             let scope = scope_of(node, &id).filter(|_| step == Step::Assign);
@@ -253,11 +255,10 @@ impl Rollout {
 }
 
 impl DesiredState {
-    fn save_reports(&mut self, node: &Node) {
-        let reports: Vec<_> =
-            self.sites.sites.iter().map(|(id, it)| (id.to_string(), &it.reported)).collect();
-        self.has_unsaved_reports = files::save(node, PROGRESS_FILE, &reports).is_err();
-        self.next_save = Some(Instant::now() + pause_after_scan(reports.len()));
+    fn save_reports(&mut self) {
+        let reports = self.sites.sites.iter().map(|(id, it)| (*id, it.reported.clone())).collect();
+        self.has_unsaved_reports = self.saved_reports.as_mut().is_some_and(|it| it.save(reports).is_err());
+        self.next_save = Some(Instant::now() + pause_after_scan(self.sites.sites.len()));
     }
 
     /// Updates the plans, and returns the sites in the order of their names, and the other servers.

@@ -10,12 +10,15 @@
 //! - A new file has mode 0600. If root creates it in another user's directory, it belongs to that user.
 //!   On Windows, only its creator, the administrators and the system can open it.
 
+mod journaled;
+
 use std::fmt::Display;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+pub use self::journaled::JournaledFile;
 use crate::sys::{self, copy_attributes, copy_owner, is_group_irrelevant};
 pub use crate::sys::{sync_all, sync_data};
 

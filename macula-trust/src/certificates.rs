@@ -8,6 +8,7 @@ mod enrolment;
 mod files;
 #[cfg(feature = "testing")]
 pub(crate) mod fuzzing;
+mod invitation_store;
 mod invitations;
 mod invite;
 mod issuer;

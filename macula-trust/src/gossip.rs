@@ -75,6 +75,14 @@ struct Shared {
     last_save: SaveStatus,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SaveMode {
+    /// Uses the file's journal if possible.
+    Append,
+    /// Leaves no journal, which earlier releases would ignore.
+    Replace,
+}
+
 impl TrustStore {
     /// Creates a store that trusts `anchors`, and loads the notices saved in `file`.
     ///
@@ -114,8 +122,16 @@ impl TrustStore {
     /// # Errors
     /// The system's error if the file cannot be written.
     pub fn save(&self) -> std::io::Result<()> {
+        self.write(SaveMode::Replace)
+    }
+
+    fn write(&self, mode: SaveMode) -> std::io::Result<()> {
         let Some(file) = &self.shared.file else { return Ok(()) };
         let _saving = self.shared.saving.lock();
+        let additions = self.shared.table.write().take_additions();
+        if mode == SaveMode::Append && additions.is_some_and(|additions| file.append(&additions)) {
+            return Ok(());
+        }
         let notices: Vec<Notice> = self.shared.table.read().in_order().cloned().collect();
         let outcome = file.save(&notices);
         self.shared.last_save.record(&outcome);

@@ -102,8 +102,13 @@ impl MirroredFile {
     /// Fails if the file itself cannot be written.
     pub fn write(&self, content: &[u8]) -> io::Result<()> {
         replace_own(&self.path, content)?;
-        replace_copy(&self.copy(), content);
+        self.write_copy(content);
         Ok(())
+    }
+
+    /// Replaces the copy, after the caller has replaced the file.
+    pub(crate) fn write_copy(&self, content: &[u8]) {
+        replace_copy(&self.copy(), content);
     }
 
     fn copy(&self) -> PathBuf {

@@ -30,7 +30,7 @@ pub(crate) struct ReportLog {
 }
 
 /// The events that one gateway may have missed.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Unreported {
     /// Hashed session names.
@@ -39,7 +39,7 @@ pub(crate) struct Unreported {
 }
 
 /// At most `MAX` keys, or else all possible keys.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct KeySet<K: Ord, const MAX: usize> {
     keys: BTreeSet<K>,
     any: bool,

@@ -7,7 +7,7 @@ use macula_proto::{Timestamp, UnixMillis};
 use macula_transport::file::replace_own;
 
 use super::files::MeshFiles;
-use super::invitations::InvitationStore;
+use super::invitation_store::InvitationStore;
 use crate::MeshError;
 
 /// Running time for which a restored issuer assumes that members know revocations that it lacks.

@@ -3,7 +3,7 @@
 use macula_proto::Frame;
 
 use super::Refused;
-use super::invitations::{decode, encode};
+use super::invitation_store::{decode, encode};
 
 /// Checks that a ticket file survives a round trip.
 pub fn tickets_file(input: &[u8]) -> bool {

@@ -1,15 +1,7 @@
 //! The issuer's record of its tickets and their uses. Only a ticket's id is stored, never its secret.
 
-use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
-
-use arc_swap::ArcSwap;
-use macula_proto::{NodeId, Realm, UnixMillis};
+use macula_proto::{NodeId, UnixMillis};
 use macula_transport::Claims;
-use macula_transport::file::{load_or_quarantine, replace_own};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
 use super::copy_guard::Circumstances;
 use super::invite::FleetTerms;
@@ -19,9 +11,6 @@ use crate::policy::{SCOPE_ROLE_PREFIX, certified_scope};
 
 /// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
 const INVITATIONS_MAX: usize = 256;
-
-/// Maximum size of the file, which is enough for the maximum number of tickets and uses.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Maximum number of nodes that one ticket admits.
 pub const USES_MAX: u32 = 1_000;
@@ -119,7 +108,7 @@ pub(super) struct Enrollee {
 /// The in-memory list of a node's tickets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Invitations {
-    tickets: Vec<Invitation>,
+    pub(super) tickets: Vec<Invitation>,
     pub(super) decisions: Decisions,
 }
 
@@ -299,132 +288,9 @@ impl Invitations {
     }
 }
 
-/// The persistent list of a node's tickets. Changes reach the disk before they become visible.
-#[derive(Debug)]
-pub(super) struct InvitationStore {
-    path: PathBuf,
-    /// The current list, which can be read without waiting for a write to finish.
-    current: ArcSwap<Invitations>,
-    writing: Mutex<()>,
-}
-
-impl InvitationStore {
-    /// Loads the file if it exists. If it is damaged, its tickets become invalid.
-    pub(super) fn open(path: PathBuf) -> Self {
-        let invitations =
-            load_or_quarantine(&path, "the tickets", FILE_BYTES_MAX, decode).unwrap_or_default();
-        Self { path, current: ArcSwap::from_pointee(invitations), writing: Mutex::new(()) }
-    }
-
-    pub(super) fn current(&self) -> Arc<Invitations> {
-        self.current.load_full()
-    }
-
-    /// Applies a change atomically. Blocks while the file is written.
-    pub(super) fn change<R>(&self, act: impl FnOnce(&mut Invitations) -> R) -> io::Result<R> {
-        let _guard = self.writing.lock();
-        let before = self.current();
-        let mut changed = Invitations::clone(&before);
-        let result = act(&mut changed);
-        if changed != *before {
-            replace_own(&self.path, &encode(&changed)?)?;
-            self.current.store(Arc::new(changed));
-        }
-        Ok(result)
-    }
-}
-
-/// The JSON format of the file.
-#[derive(Serialize, Deserialize)]
-struct File {
-    version: u32,
-    tickets: Vec<Entry>,
-    #[serde(default)]
-    decisions: Decisions,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Entry {
-    id: String,
-    realms: Option<Vec<String>>,
-    roles: Vec<String>,
-    made_ms: u64,
-    expires_ms: u64,
-    uses_max: u32,
-    used: Vec<UseEntry>,
-    withdrawn: bool,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    supersedes: Vec<(String, u64)>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    fleet: Option<FleetTerms>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct UseEntry {
-    node: String,
-    name: String,
-    at_ms: u64,
-}
-
-const VERSION: u32 = 1;
-
-pub(super) fn encode(invitations: &Invitations) -> io::Result<Vec<u8>> {
-    let texts = |realms: &Vec<Realm>| realms.iter().map(ToString::to_string).collect();
-    let used =
-        |used: &Use| UseEntry { node: used.node.to_string(), name: used.name.clone(), at_ms: used.at.0 };
-    let entry = |it: &Invitation| Entry {
-        id: it.id.to_string(),
-        realms: it.claims.realms.as_ref().map(texts),
-        roles: it.claims.roles.clone(),
-        made_ms: it.made.0,
-        expires_ms: it.expires.0,
-        // An older release would admit nodes without a scope.
-        uses_max: if it.fleet.is_some() { 0 } else { it.uses_max },
-        fleet: it.fleet,
-        used: it.used.iter().map(used).collect(),
-        withdrawn: it.is_withdrawn,
-        supersedes: it.supersedes.iter().map(|(node, at)| (node.to_string(), at.0)).collect(),
-    };
-    let file = File {
-        version: VERSION,
-        tickets: invitations.tickets.iter().map(entry).collect(),
-        decisions: invitations.decisions.clone(),
-    };
-    Ok(serde_json::to_vec_pretty(&file)?)
-}
-
-pub(super) fn decode(content: &[u8]) -> Result<Invitations, String> {
-    let file: File = serde_json::from_slice(content).map_err(|error| error.to_string())?;
-    if file.version != VERSION {
-        return Err(format!("unsupported version {}: this release reads version {VERSION}", file.version));
-    }
-    let tickets = file.tickets.into_iter().map(invitation).collect::<Result<_, _>>()?;
-    Ok(Invitations { tickets, decisions: file.decisions })
-}
-
-fn invitation(entry: Entry) -> Result<Invitation, String> {
-    let id = |text: String| text.parse::<NodeId>().map_err(|error| error.to_string());
-    let realm = |name: String| name.parse::<Realm>().map_err(|error| error.to_string());
-    let realms = entry.realms.map(|names| names.into_iter().map(realm).collect::<Result<Vec<_>, _>>());
-    let used = |used: UseEntry| -> Result<Use, String> {
-        Ok(Use { node: id(used.node)?, name: used.name, at: UnixMillis(used.at_ms) })
-    };
-    let revocation = |(node, at_ms)| id(node).map(|node| (node, UnixMillis(at_ms)));
-    Ok(Invitation {
-        id: id(entry.id)?,
-        claims: Claims { realms: realms.transpose()?, roles: entry.roles },
-        made: UnixMillis(entry.made_ms),
-        expires: UnixMillis(entry.expires_ms),
-        uses_max: if entry.fleet.is_some() { FLEET_USES_MAX } else { entry.uses_max },
-        fleet: entry.fleet,
-        used: entry.used.into_iter().map(used).collect::<Result<_, String>>()?,
-        is_withdrawn: entry.withdrawn,
-        supersedes: entry.supersedes.into_iter().map(revocation).collect::<Result<_, String>>()?,
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::invitation_store::{decode, encode};
     use super::*;
 
     const NOW: UnixMillis = UnixMillis(1_000_000);
@@ -601,23 +467,5 @@ mod tests {
         assert_eq!(all.redeem(NOW, &id(1), revoked(NOW.0 + 6)), Err(Refused::Revoked));
         assert!(all.redeem(NOW, &id(1), revoked(NOW.0 + 5)).is_ok());
         assert_eq!(all.redeem(NOW, &id(1), revoked(1)), Err(Refused::Revoked), "revoked by a slow clock");
-    }
-
-    #[test]
-    fn changes_are_atomic() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("tickets.json");
-        let book = InvitationStore::open(path.clone());
-        assert!(book.change(|all| all.add(NOW, invitation(1, 1))).unwrap());
-        book.change(|all| all.redeem(NOW, &id(1), enrollee(7)).unwrap()).unwrap();
-        assert_eq!(InvitationStore::open(path.clone()).current(), book.current());
-        let moved = dir.path().with_extension("moved");
-        std::fs::rename(dir.path(), &moved).unwrap();
-        assert!(book.change(|all| all.add(NOW, invitation(2, 1))).is_err());
-        std::fs::rename(&moved, dir.path()).unwrap();
-        assert_eq!(book.current().all().len(), 1);
-        std::fs::write(&path, "{}").unwrap();
-        assert!(InvitationStore::open(path).current().all().is_empty());
-        assert_eq!(std::fs::read(dir.path().join("tickets.json.broken")).unwrap(), b"{}");
     }
 }

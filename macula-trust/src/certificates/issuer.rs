@@ -17,7 +17,8 @@ use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, 
 use super::backup::RecoveryPeriod;
 use super::copy_guard::Circumstances;
 use super::files::MeshFiles;
-use super::invitations::{Enrollee, InvitationStore, Invitations};
+use super::invitation_store::InvitationStore;
+use super::invitations::{Enrollee, Invitations};
 use super::metrics::MeshMetrics;
 use super::site_names::{WaitingBoard, note_request};
 use super::{Refused, holds_key};

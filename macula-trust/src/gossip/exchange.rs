@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::scheduler::{Exchange, Outcome};
 use super::{AdmissionRules, Notice, NoticeError, NoticeHash, TrustStore};
+use super::{GossipFile, SaveMode};
 use crate::unsaved::SAVE_RETRY_INTERVAL;
 
 /// Maximum number of 8-byte hashes per frame.
@@ -197,7 +198,7 @@ impl<T: Transport> CertificateGossip<T> {
             }
             if save_at.is_some_and(|at| at <= now) {
                 (saved, save_at) = (current, None);
-                self.save().await;
+                self.save(SaveMode::Append).await;
             }
             if shared.last_save.has_failed() {
                 save_at = save_at.into_iter().chain([shared.clock.now() + SAVE_RETRY_INTERVAL]).min();
@@ -213,15 +214,19 @@ impl<T: Transport> CertificateGossip<T> {
                 () = tokio::time::sleep(pause.max(Duration::from_millis(1))) => {}
             }
         }
-        if shared.last_save.has_failed() || shared.table.read().changes().notices != saved.notices {
-            self.save().await;
+        let has_changed = shared.table.read().changes().notices != saved.notices;
+        if has_changed
+            || shared.last_save.has_failed()
+            || shared.file.as_ref().is_some_and(GossipFile::has_journal)
+        {
+            self.save(SaveMode::Replace).await;
         }
     }
 
     /// Fetches and saves the notices that `peer` shows to this node. Returns `false` if the exchange has failed.
     pub async fn learn_from(&self, peer: NodeId) -> bool {
         let is_complete = matches!(timeout(EXCHANGE_TIMEOUT, boxed(self.sync(peer))).await, Ok(Ok(())));
-        self.save().await;
+        self.save(SaveMode::Append).await;
         is_complete
     }
 
@@ -229,7 +234,7 @@ impl<T: Transport> CertificateGossip<T> {
     fn take_save_delay(&self) -> Option<Duration> {
         let own = self.transport.local().id;
         let mut table = self.store.shared.table.write();
-        Some(table.take_urgency()?.save_delay(table.is_site(&own), table.len()))
+        Some(table.take_urgency()?.save_delay(table.is_site(&own)))
     }
 
     fn enforce(&self) {
@@ -247,11 +252,11 @@ impl<T: Transport> CertificateGossip<T> {
         self.store.learn(Some(id), || self.admission.chain_of(&id));
     }
 
-    async fn save(&self) {
+    async fn save(&self, mode: SaveMode) {
         if self.store.shared.file.is_some() {
             let store = self.store.clone();
             // The store records a failure.
-            let _ = spawn_blocking(move || store.save()).await;
+            let _ = spawn_blocking(move || store.write(mode)).await;
         }
     }
 

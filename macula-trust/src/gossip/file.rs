@@ -2,10 +2,13 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::FrameDecoder;
 use macula_transport::TrustError;
+use macula_transport::file::JournaledFile;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::notice::Notice;
@@ -21,12 +24,14 @@ const DIGEST_BYTES: usize = 32;
 #[derive(Clone, Debug)]
 pub struct GossipFile {
     file: MirroredFile,
+    journal: Arc<Mutex<JournaledFile>>,
 }
 
 impl GossipFile {
     /// Creates a handle to the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { file: MirroredFile::new(path) }
+        let file = MirroredFile::new(path);
+        Self { journal: Arc::new(Mutex::new(JournaledFile::new(file.path()))), file }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -35,7 +40,13 @@ impl GossipFile {
 
     /// Loads the notices, from the file's copy if necessary.
     pub(crate) fn load(&self) -> Result<Vec<Notice>, TrustError> {
-        let loaded = self.file.load(|content| decode(content).map_err(String::from));
+        let loaded = self.file.load(|content| {
+            let mut notices = decode(content)?;
+            for change in self.journal.lock().changes(content) {
+                notices.extend(decode_frames(&change)?);
+            }
+            Ok(notices)
+        });
         loaded.map(Option::unwrap_or_default).map_err(|why| TrustError::File {
             path: self.path().into(),
             cause: format!(
@@ -46,12 +57,29 @@ impl GossipFile {
 
     /// Replaces the file atomically.
     pub(crate) fn save(&self, notices: &[Notice]) -> io::Result<()> {
-        let mut content = HEADER.to_vec();
-        notices.iter().for_each(|notice| notice.frame().write_to(&mut content));
+        let mut content = [HEADER, &encode_frames(notices)].concat();
         let digest = Sha256::digest(&content);
         content.extend_from_slice(&digest);
-        self.file.write(&content)
+        self.journal.lock().replace(&content)?;
+        self.file.write_copy(&content);
+        Ok(())
     }
+
+    /// Adds notices to the journal, or returns `false` if the file has to be saved instead. The journal has no copy, so they
+    /// must take no right away.
+    pub(crate) fn append(&self, notices: &[Notice]) -> bool {
+        self.journal.lock().append(&encode_frames(notices))
+    }
+
+    pub(crate) fn has_journal(&self) -> bool {
+        self.journal.lock().has_journal()
+    }
+}
+
+fn encode_frames(notices: &[Notice]) -> Vec<u8> {
+    let mut frames = Vec::new();
+    notices.iter().for_each(|notice| notice.frame().write_to(&mut frames));
+    frames
 }
 
 pub(super) fn decode(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
@@ -59,7 +87,10 @@ pub(super) fn decode(content: &[u8]) -> Result<Vec<Notice>, &'static str> {
     if Sha256::digest(content).as_slice() != digest {
         return Err("checksum mismatch");
     }
-    let frames = content.strip_prefix(HEADER).ok_or("invalid header")?;
+    decode_frames(content.strip_prefix(HEADER).ok_or("invalid header")?)
+}
+
+fn decode_frames(frames: &[u8]) -> Result<Vec<Notice>, &'static str> {
     let mut decoder = FrameDecoder::default();
     decoder.feed(Bytes::copy_from_slice(frames));
     let mut notices = Vec::new();

@@ -92,6 +92,8 @@ pub(crate) struct Table {
     changes: Changes,
     /// The most urgent change since the last call of `take_urgency`.
     urgency: Option<Urgency>,
+    /// The notices since the last call of `take_additions`, or `None` before the first call and after an urgent change.
+    additions: Option<Vec<Notice>>,
     pub(super) segments: Segments,
 }
 
@@ -148,6 +150,7 @@ impl Table {
             rejected: RejectionCache::default(),
             changes: Changes::default(),
             urgency: None,
+            additions: None,
             segments: Segments::default(),
         };
         table.authorities = Authorities::new(table.roots(), []);
@@ -341,6 +344,11 @@ impl Table {
 
     pub(crate) const fn take_urgency(&mut self) -> Option<Urgency> {
         self.urgency.take()
+    }
+
+    /// Returns the notices that are new since the last call, or `None` if any change may have taken a right away.
+    pub(crate) const fn take_additions(&mut self) -> Option<Vec<Notice>> {
+        self.additions.replace(Vec::new())
     }
 
     /// Returns whether a node's certificate has a scope, and not the authority's role.
@@ -678,6 +686,10 @@ impl Table {
 
     fn store_notice(&mut self, notice: &Notice, urgency: Urgency) {
         self.urgency = self.urgency.max(Some(urgency));
+        match &mut self.additions {
+            Some(additions) if urgency < Urgency::Urgent => additions.push(notice.clone()),
+            additions => *additions = None,
+        }
         self.update_sum(notice.hash());
         self.notices.insert(notice.hash(), notice.clone());
         self.changes.notices += 1;

@@ -1,16 +1,13 @@
-//! Decides how soon a change of the table is saved, so that a site's disk writes do not grow with the square of its fleet.
+//! Decides how soon a change of the table is saved.
 
 use std::time::Duration;
 
-/// Delay after an urgent change.
+/// Time for which changes are collected.
 const SAVE_DELAY: Duration = Duration::from_millis(250);
-
-/// Further delay after a new site's certificate, for each notice that has to be written with it.
-const DELAY_PER_NOTICE: Duration = Duration::from_millis(30);
 
 const RENEWAL_DELAY: Duration = Duration::from_hours(24);
 
-/// The importance of a change to the table. Later variants are saved sooner.
+/// The importance of a change to the table. Later variants are more important.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     /// A site has renewed its certificate with the same claims. The earlier one gives it the same status.
@@ -22,11 +19,10 @@ pub(crate) enum Urgency {
 }
 
 impl Urgency {
-    /// Returns the delay before a table of `notices` is saved. Only a site postpones that, since its server has the notices too.
-    pub(super) fn save_delay(self, is_site: bool, notices: usize) -> Duration {
+    /// Returns the delay before the table is saved. Only a site postpones that, since its server has the notices too.
+    pub(super) fn save_delay(self, is_site: bool) -> Duration {
         match self {
             Self::Renewal if is_site => RENEWAL_DELAY,
-            Self::NewSite if is_site => SAVE_DELAY + DELAY_PER_NOTICE * notices as u32,
             _ => SAVE_DELAY,
         }
     }

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::NodeId;
-use macula::data_dir::file::{load_or_quarantine, replace_own};
+use macula::data_dir::file::{JournaledFile, load_or_quarantine};
+use macula::data_dir::upgrade::is_confirmed;
 use macula::tasks::spawn_blocking;
 use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
@@ -19,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::protocol::{Lapses, Unreported};
 
-/// Name of the file in the data directory. It maps gateway ids to their [`Unreported`] events.
+/// Name of the file in the data directory. It maps gateway ids to their [`Unreported`] events, and so does each change in its journal.
 const FILE: &str = "gateway-lapses.json";
 
 /// Maximum size of the file when it is read.
@@ -31,29 +32,28 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// A gateway's [`Lapses`] and their file.
 pub(super) struct StoredLapses {
     lapses: Mutex<Lapses>,
-    /// `None` if the node has no data directory.
-    path: Option<PathBuf>,
-    /// Locked for the duration of a write.
-    file: Arc<tokio::sync::Mutex<FileState>>,
+    /// Locked for the duration of a write. `None` if the node has no data directory.
+    file: Option<Arc<tokio::sync::Mutex<FileState>>>,
     has_changed: Notify,
 }
 
-#[derive(Default)]
 struct FileState {
-    /// Version of the report log that the file contains.
-    version: u64,
+    file: JournaledFile,
+    /// The content of the last write.
+    saved: BTreeMap<NodeId, Unreported>,
+    /// Version of the report log that the file contains, or `None` if it has the journal of an earlier run.
+    version: Option<u64>,
     is_failing: bool,
 }
 
 impl StoredLapses {
     /// Restores the events that the previous run left unreported. Blocks on disk I/O.
     pub(super) fn open(data_dir: Option<&Path>) -> Self {
-        let path = data_dir.map(|data_dir| data_dir.join(FILE));
-        let unreported = path.as_deref().and_then(read).unwrap_or_default();
+        let file = data_dir.map(|data_dir| JournaledFile::new(data_dir.join(FILE)));
+        let unreported = file.as_ref().and_then(read).unwrap_or_default();
         Self {
             lapses: Mutex::new(Lapses::restore(unreported)),
-            path,
-            file: Arc::default(),
+            file: file.map(|file| Arc::new(tokio::sync::Mutex::new(FileState::new(file)))),
             has_changed: Notify::new(),
         }
     }
@@ -83,23 +83,23 @@ impl StoredLapses {
 
     /// Waits until all changes so far are on disk, or the attempt to write them has failed. Cancel safe.
     pub(super) async fn save(&self) {
-        let Some(path) = self.path.clone() else { return };
-        let mut file = self.file.clone().lock_owned().await;
+        let Some(file) = self.file.clone() else { return };
+        let mut file = file.lock_owned().await;
         let (version, unreported) = {
             let lapses = self.lapses.lock();
             let report_log = lapses.report_log();
-            if report_log.version() == file.version {
+            if Some(report_log.version()) == file.version {
                 return;
             }
             (report_log.version(), report_log.unreported().clone())
         };
         let writing = spawn_blocking(move || {
-            let result = write(&path, &unreported);
+            let result = file.write(unreported);
             match &result {
-                Ok(()) => file.version = version,
+                Ok(()) => file.version = Some(version),
                 Err(_) if file.is_failing => {}
                 Err(error) => tracing::warn!(
-                    file = %path.display(), %error,
+                    file = %file.file.path().display(), %error,
                     "cannot store the events that other gateways have missed; if this node restarts before it reaches them, their clients will not be notified"
                 ),
             }
@@ -109,21 +109,67 @@ impl StoredLapses {
     }
 }
 
-fn read(path: &Path) -> Option<BTreeMap<NodeId, Unreported>> {
-    let stored: BTreeMap<String, Unreported> =
-        load_or_quarantine(path, "the events that other gateways have missed", FILE_BYTES_MAX, |bytes| {
-            serde_json::from_slice(bytes)
-        })?;
-    Some(
-        stored
-            .into_iter()
-            .filter_map(|(id, events)| Some((id.parse::<NodeId>().ok()?, events)))
-            .collect_tree(),
-    )
+impl FileState {
+    fn new(file: JournaledFile) -> Self {
+        Self { version: (!file.has_journal()).then_some(0), file, saved: BTreeMap::new(), is_failing: false }
+    }
+
+    fn write(&mut self, unreported: BTreeMap<NodeId, Unreported>) -> io::Result<()> {
+        let has_removal = self.saved.keys().any(|id| !unreported.contains_key(id));
+        let change =
+            encode(&mut unreported.iter().filter(|(id, events)| self.saved.get(id) != Some(events)))?;
+        // The previous release would ignore the journal.
+        let may_append = !has_removal && self.file.path().parent().is_some_and(is_confirmed);
+        if !may_append || !self.file.append(&change) {
+            self.file.replace(&encode(&mut unreported.iter())?)?;
+        }
+        self.saved = unreported;
+        Ok(())
+    }
 }
 
-fn write(path: &Path, unreported: &BTreeMap<NodeId, Unreported>) -> io::Result<()> {
+fn read(file: &JournaledFile) -> Option<BTreeMap<NodeId, Unreported>> {
+    load_or_quarantine(file.path(), "the events that other gateways have missed", FILE_BYTES_MAX, |content| {
+        let mut unreported = BTreeMap::new();
+        for part in [content.to_vec()].into_iter().chain(file.changes(content)) {
+            let stored: BTreeMap<String, Unreported> = serde_json::from_slice(&part)?;
+            unreported.extend(stored.into_iter().filter_map(|(id, events)| Some((id.parse().ok()?, events))));
+        }
+        Ok::<_, serde_json::Error>(unreported)
+    })
+}
+
+fn encode(entries: &mut dyn Iterator<Item = (&NodeId, &Unreported)>) -> serde_json::Result<Vec<u8>> {
     let stored: BTreeMap<String, &Unreported> =
-        unreported.iter().map(|(id, events)| (id.to_string(), events)).collect_tree();
-    replace_own(path, &serde_json::to_vec(&stored)?)
+        entries.map(|(id, events)| (id.to_string(), events)).collect_tree();
+    serde_json::to_vec(&stored)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_change_for_one_of_many_gateways_is_appended() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = JournaledFile::new(directory.path().join(FILE));
+        let mut state = FileState::new(file);
+        let mut rewrites = |unreported: &BTreeMap<NodeId, Unreported>| {
+            let before = fs::read(state.file.path()).ok();
+            state.write(unreported.clone()).unwrap();
+            assert_eq!(read(&state.file).as_ref(), Some(unreported));
+            fs::read(state.file.path()).ok() != before
+        };
+        let id = |n| NodeId::from_bytes([n; 32]);
+        let mut unreported = (0..200).map(|n| (id(n), Unreported::default())).collect();
+        assert!(rewrites(&unreported));
+        for n in [7, 200] {
+            unreported.insert(id(n), serde_json::from_str(r#"{"wills":{"keys":[1],"any":false}}"#).unwrap());
+            assert!(!rewrites(&unreported));
+        }
+        unreported.remove(&id(7));
+        assert!(rewrites(&unreported));
+    }
 }

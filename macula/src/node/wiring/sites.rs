@@ -7,7 +7,6 @@ pub(crate) mod roster;
 pub(crate) mod schedule;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
 use macula_transport::Transport as _;
-use macula_transport::file::{load_or_quarantine, replace_own};
+use macula_transport::file::{JournaledFile, load_or_quarantine};
 use macula_transport::tasks::spawn_blocking;
 use macula_trust::CertificateManager;
 use parking_lot::{Mutex, MutexGuard};
@@ -46,7 +45,7 @@ pub(crate) struct SiteKeeper {
     core: Core,
     manager: Option<Arc<CertificateManager>>,
     clock: Arc<dyn Clock>,
-    file: Option<PathBuf>,
+    file: Option<Arc<Mutex<JournaledFile>>>,
     /// Whether the node opens a port on a home router, which makes it public without making it a server.
     maps_port: bool,
     roster: Mutex<Roster>,
@@ -84,16 +83,18 @@ impl SiteKeeper {
         manager: Option<Arc<CertificateManager>>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        let file = data.map(DataDir::sites_file);
-        let load =
-            |path: &PathBuf| load_or_quarantine(path, "the list of sites", FILE_BYTES_MAX, Roster::decode);
+        let file = data.map(|data| JournaledFile::new(data.sites_file()));
+        let load = |file: &JournaledFile| {
+            let decode = |content: &[u8]| Roster::decode(content, &file.changes(content));
+            load_or_quarantine(file.path(), "the list of sites", FILE_BYTES_MAX, decode)
+        };
         let keeper = Self {
             core: core.clone(),
             manager,
             clock,
             roster: Mutex::new(file.as_ref().and_then(load).unwrap_or_default()),
             members: SavedMembers::open(core, data),
-            file,
+            file: file.map(|file| Arc::new(Mutex::new(file))),
             maps_port: config.node.port_mapping,
             changed: Notify::new(),
             monitor: Mutex::default(),
@@ -216,12 +217,17 @@ impl SiteKeeper {
 
     async fn save(&self, is_final: bool) {
         let occasion = Occasion { tracks_presence: self.is_server(), is_final };
-        let (unsaved, content) = {
+        let (unsaved, changes, content) = {
             let mut roster = self.roster.lock();
-            (std::mem::take(&mut roster.unsaved), roster.encode(occasion))
+            (std::mem::take(&mut roster.unsaved), roster.take_changes(occasion), roster.encode(occasion))
         };
-        let Some((path, content)) = self.file.clone().zip(content) else { return };
-        if let Ok(Err(error)) = spawn_blocking(move || replace_own(&path, &content)).await {
+        let Some((file, content)) = self.file.clone().zip(content) else { return };
+        let write = move || {
+            let mut file = file.lock();
+            let is_appended = !is_final && changes.is_some_and(|changes| file.append(&changes));
+            if is_appended { Ok(()) } else { file.replace(&content) }
+        };
+        if let Ok(Err(error)) = spawn_blocking(write).await {
             tracing::warn!(%error, "could not save the list of sites");
             let mut roster = self.roster.lock();
             roster.unsaved = roster.unsaved.max(unsaved);

@@ -120,6 +120,8 @@ pub(crate) struct Entry {
     pub(crate) presence: Option<MemberState>,
     /// Whether the node has had a certificate. Other nodes are forgotten with their membership.
     pub(crate) is_enrolled: bool,
+    /// Whether the file lacks a change other than the time of the sighting and the report.
+    has_changed: bool,
 }
 
 /// The importance of the changes that the file lacks.
@@ -170,6 +172,7 @@ impl Roster {
     pub(crate) fn enrol(&mut self, id: NodeId) {
         if let Some(entry) = entry(&mut self.entries, id).filter(|entry| !entry.is_enrolled) {
             entry.is_enrolled = true;
+            entry.has_changed = true;
             self.unsaved = Unsaved::Identity;
         }
     }
@@ -202,6 +205,7 @@ impl Roster {
         for (id, entry) in &mut self.entries {
             let change = entry.observe(present.get(id).copied(), gone.get(id).copied(), now);
             if entry.is_enrolled {
+                entry.has_changed |= change != Unsaved::Nothing;
                 self.unsaved = self.unsaved.max(change);
             }
         }
@@ -226,10 +230,11 @@ impl Roster {
         if merged.name != entry.sighting.name {
             self.unsaved = Unsaved::Identity;
         }
+        entry.has_changed |= merged != entry.sighting;
         entry.sighting = merged;
     }
 
-    /// Records a node's answer. It reaches the file with the next change, such as the node's disappearance.
+    /// Records a node's answer. It reaches the file with the node's next change, such as its disappearance.
     pub(crate) fn set_report(&mut self, id: &NodeId, report: Option<SiteReport>) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.report = report;
@@ -238,6 +243,17 @@ impl Roster {
 
     /// Returns the file's content, or `None` if no node is enrolled.
     pub(crate) fn encode(&self, occasion: Occasion) -> Option<Vec<u8>> {
+        self.encode_entries(occasion, |entry| entry.is_enrolled)
+    }
+
+    /// Returns the entries that have changed since the last call, in the format of the file.
+    pub(crate) fn take_changes(&mut self, occasion: Occasion) -> Option<Vec<u8>> {
+        let changes = self.encode_entries(occasion, |entry| entry.is_enrolled && entry.has_changed);
+        self.entries.values_mut().for_each(|entry| entry.has_changed = false);
+        changes
+    }
+
+    fn encode_entries(&self, occasion: Occasion, includes: fn(&Entry) -> bool) -> Option<Vec<u8>> {
         let saved = |(id, entry): (&NodeId, &Entry)| {
             let may_be_seen_later =
                 !occasion.tracks_presence || entry.presence.is_some() && !occasion.is_final;
@@ -246,22 +262,31 @@ impl Roster {
             (id.to_string(), SavedEntry { seen, report: entry.report.clone() })
         };
         let mut sites = BTreeMap::new();
-        sites.extend(self.entries.iter().filter(|(_, it)| it.is_enrolled).map(saved));
+        sites.extend(self.entries.iter().filter(|(_, it)| includes(it)).map(saved));
         let file = Some(File { version: FILE_VERSION, sites }).filter(|file| !file.sites.is_empty())?;
         Some(serde_json::to_vec(&file).expect("the keys are strings"))
     }
 
-    pub(crate) fn decode(content: &[u8]) -> Result<Self, String> {
+    /// Decodes the file's content, and the changes that follow it.
+    pub(crate) fn decode(content: &[u8], changes: &[Vec<u8>]) -> Result<Self, String> {
+        let mut roster = Self::default();
+        roster.load(content)?;
+        changes.iter().try_for_each(|change| roster.load(change))?;
+        Ok(roster)
+    }
+
+    fn load(&mut self, content: &[u8]) -> Result<(), String> {
         let File { version, sites } = serde_json::from_slice(content).map_err(|error| error.to_string())?;
         if version != FILE_VERSION {
             return Err(format!("unsupported version {version}: this release reads version {FILE_VERSION}"));
         }
-        let mut entries = BTreeMap::new();
-        for (id, SavedEntry { seen, report }) in sites.into_iter().take(ENTRIES_MAX) {
+        for (id, SavedEntry { seen, report }) in sites {
             let id = id.parse::<NodeId>().map_err(|error| error.to_string())?;
-            entries.insert(id, Entry { sighting: seen, report, presence: None, is_enrolled: true });
+            if let Some(entry) = entry(&mut self.entries, id) {
+                *entry = Entry { sighting: seen, report, is_enrolled: true, ..Entry::default() };
+            }
         }
-        Ok(Self { entries, unsaved: Unsaved::Nothing })
+        Ok(())
     }
 }
 

@@ -37,7 +37,7 @@ fn with_live_van() -> Roster {
 }
 
 fn restarted(roster: &Roster, occasion: Occasion) -> Sighting {
-    let mut loaded = Roster::decode(&roster.encode(occasion).unwrap()).unwrap();
+    let mut loaded = Roster::decode(&roster.encode(occasion).unwrap(), &[]).unwrap();
     assert_eq!(observe(&mut loaded, None, 1_000), Unsaved::Nothing);
     loaded.entries[&VAN].sighting.clone()
 }
@@ -124,6 +124,21 @@ fn retired_nodes_make_room_for_new_ones() {
 #[test]
 fn damaged_files_are_rejected() {
     for content in ["", "{}", r#"{"version":2,"sites":{}}"#, r#"{"version":1,"sites":{"x":{"seen":{}}}}"#] {
-        assert!(Roster::decode(content.as_bytes()).is_err(), "{content}");
+        assert!(Roster::decode(content.as_bytes(), &[]).is_err(), "{content}");
     }
+}
+
+#[test]
+fn the_changes_have_only_the_nodes_that_have_come_or_gone() {
+    let mut roster = with_live_van();
+    roster.enrol(NodeId::from_bytes([99; 32]));
+    roster.take_changes(SERVER).unwrap();
+    let content = roster.encode(SERVER).unwrap();
+    observe(&mut roster, Some(MemberState::Alive), 20);
+    assert_eq!(roster.take_changes(SERVER), None);
+
+    observe(&mut roster, Some(MemberState::Dead), 30);
+    let change = roster.take_changes(SERVER).unwrap();
+    assert_eq!(Roster::decode(&change, &[]).unwrap().entries.len(), 1);
+    assert_eq!(Roster::decode(&content, &[change]).unwrap().entries, roster.entries);
 }
