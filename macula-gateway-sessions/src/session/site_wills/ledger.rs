@@ -97,6 +97,8 @@ pub(super) struct Review {
     /// The sites' files to write or delete before the jobs start.
     pub(super) files: Vec<(u64, Option<Vec<u8>>)>,
     pub(super) jobs: Vec<Job>,
+    /// Number of replaced boards' wills that their successors have not taken in time.
+    pub(super) expired_wills: u64,
     /// The time of the next review, unless something changes first.
     pub(super) deadline: Option<Instant>,
 }
@@ -331,6 +333,7 @@ impl SiteWills {
         let [old, others @ ..] = self.gateways.as_slice() else { return false };
         let Some(retired_at) = old.retired_at.filter(|_| !old.wills.is_empty()) else { return false };
         if review.has_come(retired_at + REPLACEMENT_TIME, now) {
+            review.expired_wills += if others.is_empty() { 0 } else { old.wills.len() as u64 };
             return false;
         }
         let [new] = others else { return others.is_empty() };

@@ -28,6 +28,7 @@ impl Fixture {
         let mut log = Vec::new();
         while self.now < end {
             let review = self.ledger.review(self.now, &|it| present.iter().any(|n| id(*n) == *it), false);
+            log.extend((review.expired_wills > 0).then(|| format!("lose {}", review.expired_wills)));
             let Some(job) = review.jobs.first() else {
                 self.now = review.deadline.unwrap_or(end).min(end);
                 continue;
@@ -107,6 +108,17 @@ fn a_new_board_gets_the_wills_of_the_one_that_it_replaces() {
         }
         assert_eq!(server.run(600, &[2]), expected, "{secs_before} {secs_after}");
     }
+}
+
+#[test]
+fn the_wills_that_a_new_board_does_not_take_are_counted() {
+    let mut server = Fixture { are_jobs_failing: true, ..Fixture::new() };
+    server.update(1, 1, vec![will('A', 0), will('b', 30)]);
+    server.update(2, 1, Vec::new());
+    server.ledger.retire(server.now, &|it| *it == id(1));
+    let mut log = server.run(600, &[2]);
+    log.retain(|line| !line.contains("hand 2 to 2"));
+    assert_eq!(log, ["lose 2"]);
 }
 
 #[test]

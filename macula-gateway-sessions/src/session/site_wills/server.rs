@@ -84,7 +84,14 @@ impl WillServer {
         };
         let mut events = node.member_events();
         loop {
-            let Review { files, jobs, mut deadline } = self.review();
+            let Review { files, jobs, expired_wills, mut deadline } = self.review();
+            if expired_wills > 0 {
+                tracing::warn!(
+                    wills = expired_wills,
+                    "a new board has not taken the wills of the one that it replaces"
+                );
+                node.operator().record_loss(LOSS_NAME, DropReason::Expired, expired_wills);
+            }
             // A will survives a crash, so the need to report it is persisted first.
             if !self.save(files).await {
                 let retry = Instant::now() + RETRY_DELAY;

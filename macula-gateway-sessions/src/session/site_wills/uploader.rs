@@ -8,6 +8,7 @@ use macula::authorization::{Principal, Right};
 use macula::membership::EventReceiver;
 use macula::plugin::Rejection;
 use macula::pubsub::Scope;
+use macula::pubsub::durable::DropReason;
 use macula::{Call, HandlerError, NodeId, Reply};
 use macula_gateway_clients::hash::hash;
 use macula_gateway_clients::publish::{Ingress, Will, publish_as};
@@ -23,7 +24,7 @@ use super::message::{
 };
 use crate::session::host::Host;
 use crate::session::state::Session;
-use crate::session::wills::Wills;
+use crate::session::wills::{LOSS_NAME, Wills};
 use crate::store::SavedWill;
 
 /// Time for which changes are collected. A client that disconnects or reconnects within it causes no traffic.
@@ -210,7 +211,7 @@ impl WillUploader {
         let node = self.host.node();
         let namespace = &self.host.router().namespace;
         self.review().await;
-        let mut has_exported = false;
+        let mut exported_count = 0;
         for exported in wills.iter().take(WILLS_MAX) {
             let Some(mut message) = exported.message() else { continue };
             let topic = message.topic.clone();
@@ -221,7 +222,7 @@ impl WillUploader {
             {
                 continue;
             }
-            has_exported = true;
+            exported_count += 1;
             if self.current.lock().has_had_will(topic.as_str()) {
                 continue;
             }
@@ -231,7 +232,18 @@ impl WillUploader {
             published.map_err(|error| HandlerError::new(error.to_string()))?;
         }
         // The site's settings may have yet to arrive.
-        if has_exported { Ok(()) } else { Err(HandlerError::new("the gateway exports none of these topics")) }
+        if exported_count == 0 {
+            return Err(HandlerError::new("the gateway exports none of these topics"));
+        }
+        let refused = (wills.len() - exported_count) as u64;
+        if refused > 0 {
+            tracing::warn!(
+                wills = refused,
+                "could not publish a replaced board's wills on topics that this site may not export"
+            );
+            node.operator().record_loss(LOSS_NAME, DropReason::Forbidden, refused);
+        }
+        Ok(())
     }
 
     async fn on_published(&self, topics: &[String]) {
