@@ -8,6 +8,11 @@ use crate::output;
 /// Prints the target of a change on stderr, with a warning if another node may have been meant.
 pub(crate) fn announce(kind: &str, node: &Selected) {
     output::say(&format!("target {kind}: {node}"));
+    warn_if_doubtful(node);
+}
+
+/// Prints a warning on stderr if another node may have been meant.
+pub(crate) fn warn_if_doubtful(node: &Selected) {
     for name in &node.similar_names {
         output::say(&format!("warning: the name of another node, `{name}`, differs only in letter case"));
     }

@@ -18,6 +18,7 @@ use super::ids;
 use super::messages::query;
 use crate::client::Client;
 use crate::error::{CliError, Kind};
+use crate::target::warn_if_doubtful;
 use crate::{cli, output, signals};
 
 /// Delay after a failure to accept, as when the process has no file descriptor left.
@@ -28,6 +29,7 @@ pub(crate) async fn forward(client: &Client, args: &cli::Forward) -> Result<(), 
         output::leave_stdout();
     }
     let site = ids::resolve(client, &args.name).await?;
+    warn_if_doubtful(&site);
     let target = format!("site={}&service={}", site.id, query(&args.service));
     if args.stdio {
         return forward_stdio(client, &target).await;
