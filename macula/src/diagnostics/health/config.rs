@@ -62,5 +62,8 @@ mod tests {
         assert_eq!(severities(), [Severity::Ok]);
         node.operator().set_config("forward.services", "ssh=22").unwrap();
         assert_eq!(severities(), [Severity::Ok, Severity::Warning]);
+
+        *node.inner.enrolment_wait.lock() = Some("its issuer has yet to answer".into());
+        assert_eq!(severities(), [], "a board that has yet to enrol is not in an open mesh");
     }
 }
