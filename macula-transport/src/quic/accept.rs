@@ -89,17 +89,20 @@ impl Inner {
         // A virtual address costs nothing, so the limits apply to the tunnel's client or to the relay.
         let real = self.paths.next_hop(from);
         let is_proven = incoming.remote_address_validated();
-        let has_time = self.is_exempt(real.ip())
-            || self.sources.handshake_limit.lock().take(real.ip(), is_proven, self.config.clock.now());
-        if (half_open >= self.config.retry_above || !has_time) && !is_proven && incoming.may_retry() {
-            if incoming.retry().is_err() {
+        let may_retry = !is_proven && incoming.may_retry();
+        let take_budget = || {
+            self.is_exempt(real.ip())
+                || self.sources.handshake_limit.lock().take(real.ip(), is_proven, self.config.clock.now())
+        };
+        // A Retry is cheap, so only the attempt that follows it counts against the budget.
+        if may_retry && half_open >= self.config.retry_above || !take_budget() {
+            if !may_retry {
+                self.metrics.dropped(Dropped::HalfOpen);
+                incoming.ignore();
+            } else if incoming.retry().is_err() {
                 self.metrics.dropped(Dropped::HalfOpen);
             }
             return;
-        }
-        if !has_time {
-            self.metrics.dropped(Dropped::HalfOpen);
-            return incoming.ignore();
         }
         let Some(slot) = self.take_source(real.ip()) else {
             self.metrics.refused(&Refusal::Full);

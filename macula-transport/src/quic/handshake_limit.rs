@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use macula_proto::{RateLimit, RateLimiter, Timestamp};
 
-/// Rate limit of each budget: 200 handshakes per second, in bursts of up to 400 so that a whole mesh can
-/// restart at once.
-const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(2));
+/// Rate limit of each budget: 200 handshakes per second, in bursts of up to 1,000 so that a whole fleet can
+/// return to a restarted server at once.
+const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(5));
 /// Maximum number of peer source addresses that are remembered.
 const PEER_SOURCES_MAX: usize = 4_096;
 
@@ -60,7 +60,7 @@ mod tests {
         let peer = "2001:db8::1".parse().unwrap();
         handshake_limit.remember_peer("2001:db8::2".parse().unwrap());
         let at = |ms| Timestamp::from_start(Duration::from_millis(ms));
-        assert_eq!((0..1_000).filter(|_| handshake_limit.take(stranger, true, at(0))).count(), 400);
+        assert_eq!((0..2_000).filter(|_| handshake_limit.take(stranger, true, at(0))).count(), 1_000);
         assert!(!handshake_limit.take(peer, false, at(0)), "an unvalidated address may be spoofed");
         assert!(handshake_limit.take(peer, true, at(0)));
         assert_eq!((0..1_000).filter(|_| handshake_limit.take(stranger, true, at(500))).count(), 100);

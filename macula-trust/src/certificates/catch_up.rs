@@ -20,6 +20,10 @@ use crate::MeshError;
 /// Delay between startup and the first certificate request.
 const FIRST_DELAY: Duration = Duration::from_secs(3);
 
+/// Delay between the loss of the last issuer and the first request. It outlasts the detection of an outage, so that the sites
+/// of a fleet do not all send one when their server restarts.
+const ABSENCE_DELAY: Duration = Duration::from_secs(10);
+
 /// Interval between certificate requests while the node has no live peers. Also the maximum backoff after
 /// failed handshakes.
 const ALONE_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,6 +44,10 @@ const HINT_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct CatchUpPlan {
     started: Timestamp,
+    /// Whether an issuer has been a live member.
+    has_seen_issuer: bool,
+    /// The earliest time of a routine request, or `None` while an issuer is a live member.
+    routine_from: Option<Timestamp>,
     last_request: Option<Timestamp>,
     hint_interval: Duration,
     /// Whether a handshake has failed since the last request, which hints at an outdated certificate.
@@ -52,6 +60,8 @@ impl CatchUpPlan {
     pub(super) const fn new(now: Timestamp) -> Self {
         Self {
             started: now,
+            has_seen_issuer: false,
+            routine_from: None,
             last_request: None,
             hint_interval: HINT_INTERVAL,
             has_hint: false,
@@ -74,13 +84,21 @@ impl CatchUpPlan {
         self.has_hint.then(|| due.since(now))
     }
 
+    /// Records whether any issuer is a live member.
+    fn observe(&mut self, now: Timestamp, has_issuer: bool) {
+        self.has_seen_issuer |= has_issuer;
+        let delay = if self.has_seen_issuer { ABSENCE_DELAY } else { FIRST_DELAY };
+        self.routine_from = self.routine_from.or(Some(now + delay)).filter(|_| !has_issuer);
+    }
+
     /// Returns whether a certificate request is due. `interval` is the period of routine requests, or `None`
-    /// to disable them while an issuer is a live member.
+    /// to disable them.
     fn is_due(&self, now: Timestamp, interval: Option<Duration>) -> bool {
         let factor = 2u32.saturating_pow(self.unanswered.unwrap_or(0));
         let interval = interval.map(|it| it.saturating_mul(factor).min(UNANSWERED_INTERVAL_MAX));
-        let due = |interval| self.last_request.map_or(self.started + FIRST_DELAY, |at| at + interval);
-        self.pause(now) == Some(Duration::ZERO) || interval.is_some_and(|interval| due(interval) <= now)
+        let is_routine_due = self.routine_from.is_some_and(|from| from <= now)
+            && interval.is_some_and(|interval| self.last_request.is_none_or(|at| at + interval <= now));
+        self.pause(now) == Some(Duration::ZERO) || is_routine_due
     }
 
     /// Records a request. `was_futile` means that an issuer responded, but the certificate was not replaced.
@@ -99,14 +117,12 @@ impl CertificateManager {
         let now = self.clock.now();
         let is_alone = self.hooks.is_alone();
         let interval = if is_alone { ALONE_INTERVAL } else { ORPHANED_INTERVAL };
-        // Without an uplink, a routine request only costs traffic. Its return brings a hint if one is needed.
-        if !plan.is_due(now, Some(interval).filter(|_| !self.hooks.is_cut_off())) {
-            return false;
-        }
         let mut absent = self.issuers();
         let known = absent.len();
         absent.retain(|issuer| !self.hooks.is_member(&issuer.id));
-        if !plan.is_due(now, Some(interval).filter(|_| absent.len() == known)) {
+        plan.observe(now, absent.len() < known);
+        // Without an uplink, a routine request only costs traffic. Its return brings a hint if one is needed.
+        if !plan.is_due(now, Some(interval).filter(|_| !self.hooks.is_cut_off())) {
             return false;
         }
         let is_unanswered = |outcome: &Result<bool, MeshError>| {
@@ -199,10 +215,21 @@ mod tests {
     }
 
     #[test]
+    fn a_routine_request_waits_for_the_first_join_and_for_a_restarting_issuer() {
+        let mut plan = CatchUpPlan::new(at(0));
+        let mut is_due = |second, has_issuer| {
+            plan.observe(at(second), has_issuer);
+            plan.is_due(at(second), Some(ALONE_INTERVAL))
+        };
+        assert_eq!([is_due(50, false), is_due(52, false), is_due(53, false)], [false, false, true]);
+        assert!(!is_due(100, true));
+        assert_eq!([is_due(200, false), is_due(209, false), is_due(210, false)], [false, false, true]);
+    }
+
+    #[test]
     fn hints_trigger_requests_with_backoff() {
         let mut plan = CatchUpPlan::new(at(0));
         assert!(!plan.is_due(at(9_000), None), "a healthy mesh needs no requests");
-        assert!(plan.is_due(at(3), Some(ALONE_INTERVAL)));
         let mut requests = Vec::new();
         for second in 100..300 {
             plan.on_hint();

@@ -1,9 +1,9 @@
-use macula_proto::{PublicKey, Realm, SecretKey, Signer as _};
+use macula_proto::{PublicKey, Realm, SecretKey, Signer as _, SystemClock};
 use macula_transport::Authority;
 use proptest::prelude::*;
 
 use super::*;
-use crate::gossip::fingerprint;
+use crate::gossip::{GossipFile, SaveMode, TrustStore, fingerprint};
 
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
 
@@ -90,6 +90,36 @@ fn only_a_change_that_takes_no_right_away_is_saved_late() {
         notices.iter().for_each(|notice| assert_eq!(table.accept(NOW, notice), Ok(true)));
         assert_eq!([table.take_urgency(), table.take_urgency()], [Some(urgency), None]);
         assert_eq!(table.take_additions(), Some(notices).filter(|_| urgency < Urgency::Urgent));
+    }
+}
+
+#[test]
+fn a_new_site_is_appended_to_a_large_file_and_a_revocation_replaces_it() {
+    let authority = Authority::generate("home");
+    let directory = tempfile::tempdir().unwrap();
+    let file = GossipFile::new(directory.path().join("notices"));
+    let open = || {
+        let anchors = table(&authority).anchors;
+        TrustStore::new(anchors, Arc::new(SystemClock::default()), Some(file.clone())).unwrap()
+    };
+    let site = |node| {
+        certificate(
+            &authority,
+            node,
+            0,
+            &Claims { roles: vec![format!("scope.{node}")], ..Claims::default() },
+        )
+    };
+    let store = open();
+    store.announce(&signed(&authority, 1, Statement::Closed { is_lifted: false })).unwrap();
+    (0..50).for_each(|node| store.announce(&site(node)).unwrap());
+    store.write(SaveMode::Append).unwrap();
+
+    for (notice, node, has_journal) in [(site(50), 50, true), (revoked(&authority, 5, 7), 7, false)] {
+        store.announce(&notice).unwrap();
+        store.write(SaveMode::Append).unwrap();
+        assert_eq!(file.has_journal(), has_journal);
+        assert_eq!((open().status(&id(node)), open().enrolled().len()), (store.status(&id(node)), 51));
     }
 }
 
