@@ -24,6 +24,7 @@
 //!  ├── port                   the last port used, if none is configured
 //!  ├── saved-config.json      values saved with `config set --save`, and their trials
 //!  ├── *.copy                 copies of that file, `notices` and `policy.deployed`, for their repair
+//!  ├── *.json.journal         recent changes of a large list; `notices` has one too
 //!  ├── last-good/             copies of the configuration file and of restricting files that it names
 //!  ├── tokens.json            hashes of access tokens (docs/reference/console.md)
 //!  ├── sessions.json          browser sessions, keyed by cookie hash
