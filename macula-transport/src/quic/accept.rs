@@ -96,13 +96,7 @@ impl Inner {
         };
         // A Retry is cheap, so only the attempt that follows it counts against the budget.
         if may_retry && half_open >= self.config.retry_above || !take_budget() {
-            if !may_retry {
-                self.metrics.dropped(Dropped::HalfOpen);
-                incoming.ignore();
-            } else if incoming.retry().is_err() {
-                self.metrics.dropped(Dropped::HalfOpen);
-            }
-            return;
+            return self.defer(incoming, may_retry);
         }
         let Some(slot) = self.take_source(real.ip()) else {
             self.metrics.refused(&Refusal::Full);
@@ -126,6 +120,17 @@ impl Inner {
             drop(guard);
         };
         self.tasks.spawn_on(boxed(accepted), &self.runtime);
+    }
+
+    /// Asks an attempt to validate its address, or else ignores it until it is retransmitted.
+    fn defer(&self, incoming: Incoming, may_retry: bool) {
+        let now = self.config.clock.now();
+        if !may_retry || !self.sources.handshake_limit.lock().take_retry(incoming.orig_dst_cid(), now) {
+            self.metrics.dropped(Dropped::HalfOpen);
+            incoming.ignore();
+        } else if incoming.retry().is_err() {
+            self.metrics.dropped(Dropped::HalfOpen);
+        }
     }
 
     /// Returns the number of quinn connections that are not in the pool.

@@ -8,12 +8,18 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 use macula_proto::{RateLimit, RateLimiter, Timestamp};
+use quinn::ConnectionId;
 
 /// Rate limit of each budget: 200 handshakes per second, in bursts of up to 1,000 so that a whole fleet can
 /// return to a restarted server at once.
 const LIMIT: RateLimit = RateLimit::new(200, Duration::from_secs(5));
 /// Maximum number of peer source addresses that are remembered.
 const PEER_SOURCES_MAX: usize = 4_096;
+
+/// Period in which a connection attempt gets only one Retry. It is shorter than a client's first probe timeout.
+const RETRY_PERIOD: Duration = Duration::from_millis(750);
+/// Maximum number of attempts that are remembered in that period.
+const RETRIED_MAX: usize = 4_096;
 
 /// Returns the source that limits apply to: the IPv4 address, or the IPv6 /64 prefix.
 pub(crate) fn source(addr: IpAddr) -> IpAddr {
@@ -29,6 +35,9 @@ pub(crate) struct HandshakeLimiter {
     peer_sources: BTreeSet<IpAddr>,
     unknown: RateLimiter,
     peers: RateLimiter,
+    /// The attempts that have been sent a Retry since `retried_since`.
+    retried: BTreeSet<ConnectionId>,
+    retried_since: Timestamp,
 }
 
 impl HandshakeLimiter {
@@ -46,6 +55,18 @@ impl HandshakeLimiter {
         let is_known = is_proven && self.peer_sources.contains(&source(from));
         let budget = if is_known { &mut self.peers } else { &mut self.unknown };
         budget.try_acquire(LIMIT, now)
+    }
+
+    /// Returns whether to send a Retry for the attempt with the destination id `attempt`, and records it if so.
+    ///
+    /// A client that has abandoned its dial answers every Retry with a closing packet of 1,200 bytes, which looks like the
+    /// same attempt again.
+    pub(crate) fn take_retry(&mut self, attempt: ConnectionId, now: Timestamp) -> bool {
+        if now.since(self.retried_since) >= RETRY_PERIOD || self.retried.len() >= RETRIED_MAX {
+            self.retried.clear();
+            self.retried_since = now;
+        }
+        self.retried.insert(attempt)
     }
 }
 

@@ -133,6 +133,20 @@ async fn abandoned_dials_do_not_lock_out_a_peer() {
 }
 
 #[tokio::test]
+async fn an_abandoned_dial_does_not_keep_answering_retries() {
+    let mut busy = config();
+    busy.retry_above = 0;
+    let a = start(config());
+    let b = start(busy);
+    let inner = &a.transport.inner;
+    let config = inner.credentials.client(None, None, Arc::default()).unwrap();
+    drop(inner.endpoint.connect_with(config, b.addr(), "macula").unwrap());
+    eventually("its second closing packet is ignored", || b.transport.metrics().drops(Dropped::HalfOpen) > 0)
+        .await;
+    a.transport.connect(Target::Addr(b.addr())).await.unwrap();
+}
+
+#[tokio::test]
 async fn garbage_packets_do_not_disturb_a_peer() {
     let a = start(config());
     let b = start(config());

@@ -73,8 +73,8 @@ pub(super) struct Outage {
     since: Option<Timestamp>,
     /// The peers that formed the uplink when it last worked.
     uplink: Vec<NodeId>,
-    /// Those of them that were relays, and are therefore known to answer probes.
-    relays: Vec<NodeId>,
+    /// Those of them that were relays, and are therefore known to answer probes, with their addresses.
+    relays: Vec<(NodeId, SocketAddr)>,
     was_tunnelled: bool,
     /// Whether a higher layer has reported the uplink as lost.
     is_cut_off: bool,
@@ -139,15 +139,22 @@ impl Outage {
         if self.addrs.len() >= ADDRS_MAX && !self.addrs.contains_key(&addr) {
             self.addrs.clear();
         }
+        let node = expected.or_else(|| self.node_at(addr));
         let attempts = self.addrs.entry(addr).or_default();
-        attempts.node = expected.or(attempts.node);
+        attempts.node = node;
         attempts
+    }
+
+    /// Returns the node that a dial to `addr` is likely to be meant for, such as the server behind a seed.
+    fn node_at(&self, addr: SocketAddr) -> Option<NodeId> {
+        let relay = || self.relays.iter().find(|(_, at)| *at == addr).map(|(id, _)| *id);
+        self.addrs.get(&addr).and_then(|attempts| attempts.node).or_else(relay)
     }
 
     /// Returns whether a dial leads to a relay that this node has lost in the current outage.
     fn is_lost_relay(&self, addr: SocketAddr, expected: Option<NodeId>) -> bool {
-        let node = expected.or_else(|| self.addrs.get(&addr)?.node);
-        self.since.is_some() && node.is_some_and(|node| self.relays.contains(&node))
+        let node = expected.or_else(|| self.node_at(addr));
+        self.since.is_some() && self.relays.iter().any(|(id, _)| Some(*id) == node)
     }
 
     /// Returns whether a relay may listen at `addr`. Private members have global IPv6 addresses too.
@@ -245,7 +252,7 @@ impl Paths {
         outage.end();
         outage.uplink = uplinks.iter().map(|link| link.id).collect();
         let relays = uplinks.iter().filter(|link| link.peer.capabilities.contains(Capabilities::RELAY));
-        outage.relays = relays.map(|link| link.id).collect();
+        outage.relays = relays.map(|link| (link.id, link.path.first_hop)).collect();
         outage.was_tunnelled = uplinks.iter().any(|link| link.path.kind == PathKind::Tunnelled);
     }
 
@@ -368,9 +375,9 @@ mod tests {
 
     #[test]
     fn lost_relay_is_only_probed_until_it_answers() {
-        let mut outage = Outage { relays: vec![SERVER], ..outage(true) };
+        let mut outage = Outage { relays: vec![(SERVER, server())], ..outage(true) };
         for second in 0..300 {
-            for expected in [Some(SERVER), None] {
+            for expected in [None, Some(SERVER)] {
                 assert_ne!(outage.next_step(server(), expected, at(second)), Step::Handshake);
             }
         }
