@@ -87,6 +87,7 @@ impl Rollout {
             }
         }
         desired.saved_reports = node.operator().data_dir().map(SavedReports::open);
+        desired.has_unsaved_reports = desired.saved_reports.as_ref().is_some_and(SavedReports::has_journal);
         for (id, reported) in desired.saved_reports.iter().flat_map(SavedReports::reports) {
             desired.sites.sites.entry(*id).or_default().reported = reported.clone();
         }

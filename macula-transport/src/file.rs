@@ -11,6 +11,7 @@
 //!   On Windows, only its creator, the administrators and the system can open it.
 
 mod journaled;
+pub mod upgrade;
 
 use std::fmt::Display;
 use std::fs::{self, File, Metadata, OpenOptions};

@@ -11,15 +11,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use macula_transport::file::replace_own;
+pub(super) use macula_transport::file::upgrade::TRIAL_FILE;
+pub use macula_transport::file::upgrade::{HOLD_FILE, is_confirmed, is_held, is_on_trial};
 
 /// Time for which a new release must run without a restart to confirm its upgrade.
 pub const TRIAL_PERIOD: Duration = Duration::from_secs(15 * 60);
-
-/// An empty file, with which the operator postpones the confirmation.
-pub const HOLD_FILE: &str = "upgrade.hold";
-
-/// An empty file, which exists from a release's first start, or a start under a hold, until the upgrade is confirmed.
-pub(super) const TRIAL_FILE: &str = "upgrade.trial";
 
 const RELEASE_FILE: &str = "release";
 
@@ -29,21 +25,6 @@ const RELEASE_BYTES_MAX: u64 = 128;
 const FORMAT: u64 = 1;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Returns whether the node may write data that the previous release cannot read.
-pub fn is_confirmed(directory: &Path) -> bool {
-    !is_held(directory) && !is_on_trial(directory)
-}
-
-/// Returns whether the operator has asked to keep a rollback possible.
-pub fn is_held(directory: &Path) -> bool {
-    directory.join(HOLD_FILE).exists()
-}
-
-/// Returns whether this release has yet to run for the [`TRIAL_PERIOD`].
-pub fn is_on_trial(directory: &Path) -> bool {
-    directory.join(TRIAL_FILE).exists()
-}
 
 /// Records that this release runs in a locked directory, and begins a trial if another one has run there last.
 ///

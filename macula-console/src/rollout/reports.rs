@@ -23,7 +23,7 @@ pub(super) struct SavedReports {
 impl SavedReports {
     /// Loads the file if it exists. A damaged file is logged and set aside.
     pub(super) fn open(data_dir: &Path) -> Self {
-        let file = JournaledFile::new(data_dir.join(FILE));
+        let file = JournaledFile::new(data_dir.join(FILE), data_dir);
         let reports = load_or_quarantine(file.path(), FILE, FILE_BYTES_MAX, |content| {
             let mut reports = HashMap::new();
             for part in [content.to_vec()].into_iter().chain(file.changes(content)) {
@@ -33,6 +33,10 @@ impl SavedReports {
             Ok::<_, serde_json::Error>(reports)
         });
         Self { file, reports: reports.unwrap_or_default() }
+    }
+
+    pub(super) fn has_journal(&self) -> bool {
+        self.file.has_journal()
     }
 
     pub(super) const fn reports(&self) -> &HashMap<NodeId, AssignmentStatus> {

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
+use super::upgrade::is_confirmed;
 use super::{create, replace_own, sync_directory};
 use crate::sys::{private_options, sync_data};
 
@@ -23,12 +24,13 @@ const CHECKSUM_BYTES: usize = 8;
 
 /// A file of this program, and the changes since it was last replaced. All methods block on disk I/O.
 ///
-/// The caller defines the format of a change. Losing the journal must be no worse than finding an older file.
+/// The caller defines the format of a change. Losing the journal must be no worse than finding an older file. Earlier
+/// releases ignore it, so the caller replaces a file that [has one](Self::has_journal) when the node starts.
 ///
 /// ```
 /// # use macula_transport::file::JournaledFile;
 /// # let directory = tempfile::tempdir()?;
-/// let mut file = JournaledFile::new(directory.path().join("names"));
+/// let mut file = JournaledFile::new(directory.path().join("names"), directory.path());
 /// if !file.append(b"ben\n") {
 ///     file.replace(b"anna\nben\n")?;
 /// }
@@ -40,6 +42,7 @@ const CHECKSUM_BYTES: usize = 8;
 #[derive(Debug)]
 pub struct JournaledFile {
     path: PathBuf,
+    data_dir: PathBuf,
     /// `None` until the file has been replaced, and after a failure.
     written: Option<Written>,
 }
@@ -53,9 +56,9 @@ struct Written {
 }
 
 impl JournaledFile {
-    /// Creates a handle to the file at `path`, which need not exist.
-    pub fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), written: None }
+    /// Creates a handle to the file at `path`, which need not exist and lies within `data_dir`.
+    pub fn new(path: impl Into<PathBuf>, data_dir: &Path) -> Self {
+        Self { path: path.into(), data_dir: data_dir.into(), written: None }
     }
 
     /// Returns the path of the file itself.
@@ -96,7 +99,8 @@ impl JournaledFile {
     /// Appends a change to the journal, and waits until it is on disk.
     ///
     /// Returns `false` if the caller has to [`replace`](Self::replace) the file instead. That is the case for the first
-    /// write, for a small file, once the journal is as large as the file, and after any failure.
+    /// write, for a small file, once the journal is as large as the file, after any failure, and until an upgrade
+    /// [is confirmed](is_confirmed).
     #[must_use]
     pub fn append(&mut self, change: &[u8]) -> bool {
         let Some((mut written, length)) = self.written.take().zip(u32::try_from(change.len()).ok()) else {
@@ -104,7 +108,8 @@ impl JournaledFile {
         };
         let record = [&length.to_le_bytes()[..], &checksum(&written.hasher, change), change].concat();
         let journal_bytes = written.journal_bytes + record.len() as u64;
-        if written.file_bytes < JOURNALED_BYTES_MIN || journal_bytes > written.file_bytes {
+        let is_worthwhile = written.file_bytes >= JOURNALED_BYTES_MIN && journal_bytes <= written.file_bytes;
+        if !is_worthwhile || !is_confirmed(&self.data_dir) {
             return false;
         }
         if let Err(error) = self.write_record(&written, &record) {
@@ -174,12 +179,13 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::file::upgrade::{HOLD_FILE, TRIAL_FILE};
 
     const LARGE: [u8; JOURNALED_BYTES_MIN as usize] = [7; _];
 
     fn with_two_changes() -> (JournaledFile, TempDir) {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = JournaledFile::new(directory.path().join("file"));
+        let mut file = JournaledFile::new(directory.path().join("file"), directory.path());
         file.replace(&LARGE).unwrap();
         assert!(file.append(b"one") && file.append(b"two"));
         (file, directory)
@@ -188,7 +194,7 @@ mod tests {
     #[test]
     fn the_writes_for_a_growing_file_are_proportional_to_its_size() {
         let directory = tempfile::tempdir().unwrap();
-        let mut file = JournaledFile::new(directory.path().join("file"));
+        let mut file = JournaledFile::new(directory.path().join("file"), directory.path());
         let mut content = LARGE.to_vec();
         let mut written_bytes = 0;
         for number in 0..200 {
@@ -215,7 +221,7 @@ mod tests {
 
     #[test]
     fn a_journal_ends_at_a_torn_record_and_applies_only_to_its_own_file() {
-        let (file, _directory) = with_two_changes();
+        let (file, directory) = with_two_changes();
         assert_eq!(file.changes(&LARGE), [b"one", b"two"]);
         assert!(file.changes(&LARGE[1..]).is_empty());
         let journal = fs::read(file.journal()).unwrap();
@@ -227,7 +233,19 @@ mod tests {
                 assert_eq!(file.changes(&LARGE), [b"one"], "byte {at}");
             }
         }
-        assert!(!JournaledFile::new(file.path()).append(b"three"), "it would follow the torn record");
+        let mut reopened = JournaledFile::new(file.path(), directory.path());
+        assert!(!reopened.append(b"three"), "it would follow the torn record");
+    }
+
+    #[test]
+    fn nothing_is_appended_until_an_upgrade_is_confirmed() {
+        for name in [HOLD_FILE, TRIAL_FILE] {
+            let (mut file, directory) = with_two_changes();
+            fs::write(directory.path().join(name), "").unwrap();
+            assert!(!file.append(b"three"));
+            file.replace(&LARGE).unwrap();
+            assert!(!file.append(b"four") && !file.has_journal());
+        }
     }
 
     #[test]

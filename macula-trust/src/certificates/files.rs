@@ -16,7 +16,8 @@
 //!  ├── restored            empty marker: the key was recently restored from a backup
 //!  ├── rebuilt             empty marker: the node entered the mesh by importing the key
 //!  ├── issued              latest start date of any certificate issued here
-//!  └── tickets.json        tickets created here
+//!  ├── tickets.json        tickets created here; its journal has the latest uses of fleet tickets
+//!  └── tickets.last-use    the ticket and the number of the last such use
 //! ```
 
 use std::fs;
@@ -77,6 +78,14 @@ impl MeshFiles {
     /// Returns the path of the `mesh` directory.
     pub fn directory(&self) -> &Path {
         &self.directory
+    }
+
+    pub(super) fn data_dir(&self) -> &Path {
+        self.directory.parent().unwrap_or(&self.directory)
+    }
+
+    pub(super) fn last_ticket_use(&self) -> PathBuf {
+        self.directory.join("tickets.last-use")
     }
 
     pub(crate) fn certificate(&self) -> PathBuf {

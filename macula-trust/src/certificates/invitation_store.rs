@@ -1,16 +1,17 @@
 //! Stores the issuer's tickets in `tickets.json`, and the latest uses of fleet tickets in its journal.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use macula_proto::{NodeId, Realm, UnixMillis};
 use macula_transport::Claims;
-use macula_transport::file::{JournaledFile, load_or_quarantine};
+use macula_transport::file::{JournaledFile, load_or_quarantine, replace_own};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::files::MeshFiles;
 use super::invitations::{FLEET_USES_MAX, Invitation, Invitations, Use};
 use super::invite::FleetTerms;
 use super::site_names::Decisions;
@@ -24,12 +25,14 @@ pub(super) struct InvitationStore {
     /// The current list, which can be read without waiting for a write to finish.
     current: ArcSwap<Invitations>,
     file: Mutex<JournaledFile>,
+    /// Path of the [`LastUse`].
+    last_use: PathBuf,
 }
 
 impl InvitationStore {
     /// Loads the file if it exists. If it is damaged, its tickets become invalid.
-    pub(super) fn open(path: PathBuf) -> Self {
-        let file = JournaledFile::new(path);
+    pub(super) fn open(files: &MeshFiles) -> Self {
+        let mut file = JournaledFile::new(files.tickets(), files.data_dir());
         let parse = |content: &[u8]| -> Result<Invitations, String> {
             let mut invitations = decode(content)?;
             for change in file.changes(content) {
@@ -37,9 +40,20 @@ impl InvitationStore {
             }
             Ok(invitations)
         };
-        let invitations =
-            load_or_quarantine(file.path(), "the tickets", FILE_BYTES_MAX, parse).unwrap_or_default();
-        Self { current: ArcSwap::from_pointee(invitations), file: Mutex::new(file) }
+        let loaded = load_or_quarantine(file.path(), "the tickets", FILE_BYTES_MAX, parse);
+        let is_loaded = loaded.is_some();
+        let mut invitations = loaded.unwrap_or_default();
+
+        let last_use = files.last_ticket_use();
+        let has_lost_uses = LastUse::load(&last_use).is_some_and(|it| it.is_missing_from(&invitations));
+        let has_changed = has_lost_uses && require_approvals(&mut invitations);
+        if is_loaded
+            && (has_changed || file.has_journal())
+            && let Err(error) = encode(&invitations).and_then(|content| file.replace(&content))
+        {
+            tracing::warn!(path = %file.path().display(), %error, "could not rewrite the list of tickets");
+        }
+        Self { current: ArcSwap::from_pointee(invitations), file: Mutex::new(file), last_use }
     }
 
     pub(super) fn current(&self) -> Arc<Invitations> {
@@ -53,9 +67,11 @@ impl InvitationStore {
         let mut changed = Invitations::clone(&before);
         let result = act(&mut changed);
         if changed != *before {
-            let change =
-                FleetUse::between(&before, &changed).map(|it| serde_json::to_vec(&it)).transpose()?;
-            if !change.is_some_and(|change| file.append(&change)) {
+            let append = |change: FleetUse| {
+                serde_json::to_vec(&change).is_ok_and(|record| file.append(&record))
+                    && LastUse::of(change.ticket, &changed).save(&self.last_use).is_ok()
+            };
+            if !FleetUse::between(&before, &changed).is_some_and(append) {
                 file.replace(&encode(&changed)?)?;
             }
             self.current.store(Arc::new(changed));
@@ -64,7 +80,53 @@ impl InvitationStore {
     }
 }
 
-/// A change in the journal. Losing it frees no name, since the site's certificate has that too.
+/// Holds new boards for approval, since one may ask for a name whose use is no longer known. Returns whether that is a change.
+fn require_approvals(invitations: &mut Invitations) -> bool {
+    let mut has_changed = false;
+    for terms in invitations.tickets.iter_mut().filter_map(|ticket| ticket.fleet.as_mut()) {
+        has_changed |= !std::mem::replace(&mut terms.needs_approval, true);
+    }
+    if has_changed {
+        tracing::warn!(
+            "the journal of the tickets has lost some enrolments, so new boards now need `macula_ctl fleet approve`"
+        );
+    }
+    has_changed
+}
+
+/// The last use that went to the journal. It tells a missing or damaged journal from a complete one.
+#[derive(Serialize, Deserialize)]
+struct LastUse {
+    ticket: String,
+    /// Number of the ticket's uses with this one.
+    uses: usize,
+}
+
+impl LastUse {
+    fn of(ticket: String, invitations: &Invitations) -> Self {
+        Self { uses: Self::count(&ticket, invitations).unwrap_or_default(), ticket }
+    }
+
+    fn load(path: &Path) -> Option<Self> {
+        load_or_quarantine(path, "the last use of a ticket", 1 << 10, |content| {
+            serde_json::from_slice(content)
+        })
+    }
+
+    fn save(&self, path: &Path) -> io::Result<()> {
+        replace_own(path, &serde_json::to_vec(self)?)
+    }
+
+    fn is_missing_from(&self, invitations: &Invitations) -> bool {
+        Self::count(&self.ticket, invitations).is_some_and(|uses| uses < self.uses)
+    }
+
+    fn count(ticket: &str, invitations: &Invitations) -> Option<usize> {
+        Some(invitations.find(&parse_id(ticket).ok()?)?.used.len())
+    }
+}
+
+/// A change in the journal.
 #[derive(Serialize, Deserialize)]
 struct FleetUse {
     ticket: String,
@@ -199,6 +261,8 @@ fn parse_id(text: &str) -> Result<NodeId, String> {
 mod tests {
     use std::fs;
 
+    use tempfile::TempDir;
+
     use super::*;
 
     fn invitation(n: u8, fleet: Option<FleetTerms>) -> Invitation {
@@ -219,38 +283,78 @@ mod tests {
         Use { node: NodeId::from_bytes([n; 32]), name: format!("site{n}"), at: UnixMillis(n.into()) }
     }
 
+    fn large_fleet() -> Invitation {
+        Invitation { used: (0..200).map(use_by).collect(), ..invitation(2, Some(FleetTerms::default())) }
+    }
+
+    fn empty_store() -> (InvitationStore, MeshFiles, TempDir) {
+        let dir = tempfile::tempdir().unwrap();
+        let files = MeshFiles::of(dir.path());
+        fs::create_dir(files.directory()).unwrap();
+        (InvitationStore::open(&files), files, dir)
+    }
+
+    fn copy_of(files: &MeshFiles) -> (MeshFiles, TempDir) {
+        let (_, copy, dir) = empty_store();
+        for entry in fs::read_dir(files.directory()).unwrap().map(Result::unwrap) {
+            fs::copy(entry.path(), copy.directory().join(entry.file_name())).unwrap();
+        }
+        (copy, dir)
+    }
+
+    #[test]
+    fn new_boards_need_an_approval_once_the_journal_has_lost_a_use() {
+        let (store, files, _dir) = empty_store();
+        store.change(|all| all.tickets.push(large_fleet())).unwrap();
+        for n in [200, 201] {
+            store.change(|all| all.tickets[0].used.push(use_by(n))).unwrap();
+        }
+        let journal_of = |files: &MeshFiles| files.directory().join("tickets.json.journal");
+        let journal = fs::read(journal_of(&files)).unwrap();
+        let torn = [&journal[..], &journal[..20]].concat();
+        for (content, is_loss) in [
+            (Some(&journal[..]), false),
+            (Some(&torn), false),
+            (Some(&journal[..journal.len() / 2]), true),
+            (Some(&journal[1..]), true),
+            (None, true),
+        ] {
+            let (copy, _dir) = copy_of(&files);
+            let path = journal_of(&copy);
+            content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
+            for _ in 0..2 {
+                let terms = InvitationStore::open(&copy).current().all()[0].fleet.unwrap();
+                assert_eq!((terms.needs_approval, path.exists()), (is_loss, false));
+            }
+        }
+    }
+
     #[test]
     fn changes_are_atomic() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("tickets.json");
-        let store = InvitationStore::open(path.clone());
+        let (store, files, dir) = empty_store();
         store.change(|all| all.tickets.push(invitation(1, None))).unwrap();
         store.change(|all| all.tickets[0].used.push(use_by(7))).unwrap();
-        assert_eq!(InvitationStore::open(path.clone()).current(), store.current());
+        assert_eq!(InvitationStore::open(&files).current(), store.current());
         let moved = dir.path().with_extension("moved");
         fs::rename(dir.path(), &moved).unwrap();
         assert!(store.change(|all| all.tickets.push(invitation(2, None))).is_err());
         fs::rename(&moved, dir.path()).unwrap();
         assert_eq!(store.current().all().len(), 1);
-        fs::write(&path, "{}").unwrap();
-        assert!(InvitationStore::open(path).current().all().is_empty());
-        assert_eq!(fs::read(dir.path().join("tickets.json.broken")).unwrap(), b"{}");
+        fs::write(files.tickets(), "{}").unwrap();
+        assert!(InvitationStore::open(&files).current().all().is_empty());
+        assert_eq!(fs::read(files.directory().join("tickets.json.broken")).unwrap(), b"{}");
     }
 
     #[test]
     fn only_the_use_of_a_fleet_ticket_goes_to_the_journal() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("tickets.json");
-        let store = InvitationStore::open(path.clone());
+        let (store, files, _dir) = empty_store();
         let rewrites = |act: &dyn Fn(&mut Invitations)| {
-            let before = fs::read(&path).ok();
+            let before = fs::read(files.tickets()).ok();
             store.change(act).unwrap();
-            assert_eq!(InvitationStore::open(path.clone()).current(), store.current());
-            fs::read(&path).ok() != before
+            assert_eq!(InvitationStore::open(&copy_of(&files).0).current(), store.current());
+            fs::read(files.tickets()).ok() != before
         };
-        let fleet =
-            Invitation { used: (0..200).map(use_by).collect(), ..invitation(2, Some(FleetTerms::default())) };
-        assert!(rewrites(&|all| all.tickets = vec![invitation(1, None), fleet.clone()]));
+        assert!(rewrites(&|all| all.tickets = vec![invitation(1, None), large_fleet()]));
         assert!(!rewrites(&|all| all.tickets[1].used.push(use_by(200))));
         assert!(rewrites(&|all| all
             .decisions

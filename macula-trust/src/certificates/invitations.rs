@@ -283,7 +283,7 @@ impl Invitations {
         withdrawn
     }
 
-    fn find(&self, id: &NodeId) -> Option<&Invitation> {
+    pub(super) fn find(&self, id: &NodeId) -> Option<&Invitation> {
         self.tickets.iter().find(|it| it.id == *id)
     }
 }

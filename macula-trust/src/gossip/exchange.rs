@@ -180,7 +180,9 @@ impl<T: Transport> CertificateGossip<T> {
         let mut changes = self.store.subscribe();
         let mut enforced = None;
         let mut saved = *changes.borrow_and_update();
-        let mut save_at: Option<Timestamp> = None;
+        let has_journal = || shared.file.as_ref().is_some_and(GossipFile::has_journal);
+        // The first write replaces the file.
+        let mut save_at = has_journal().then(|| shared.clock.now());
         let mut tasks = JoinSet::new();
         // If this task was restarted, its earlier exchanges were aborted.
         shared.scheduler.lock().reschedule_all(shared.clock.now());
@@ -215,10 +217,7 @@ impl<T: Transport> CertificateGossip<T> {
             }
         }
         let has_changed = shared.table.read().changes().notices != saved.notices;
-        if has_changed
-            || shared.last_save.has_failed()
-            || shared.file.as_ref().is_some_and(GossipFile::has_journal)
-        {
+        if has_changed || shared.last_save.has_failed() || has_journal() {
             self.save(SaveMode::Replace).await;
         }
     }

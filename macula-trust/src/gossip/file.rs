@@ -31,7 +31,8 @@ impl GossipFile {
     /// Creates a handle to the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         let file = MirroredFile::new(path);
-        Self { journal: Arc::new(Mutex::new(JournaledFile::new(file.path()))), file }
+        let data_dir = file.path().parent().unwrap_or(Path::new(""));
+        Self { journal: Arc::new(Mutex::new(JournaledFile::new(file.path(), data_dir))), file }
     }
 
     pub(crate) fn path(&self) -> &Path {

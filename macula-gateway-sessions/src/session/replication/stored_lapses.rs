@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::data_dir::file::{JournaledFile, load_or_quarantine};
-use macula::data_dir::upgrade::is_confirmed;
 use macula::tasks::spawn_blocking;
 use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
@@ -49,7 +48,7 @@ struct FileState {
 impl StoredLapses {
     /// Restores the events that the previous run left unreported. Blocks on disk I/O.
     pub(super) fn open(data_dir: Option<&Path>) -> Self {
-        let file = data_dir.map(|data_dir| JournaledFile::new(data_dir.join(FILE)));
+        let file = data_dir.map(|data_dir| JournaledFile::new(data_dir.join(FILE), data_dir));
         let unreported = file.as_ref().and_then(read).unwrap_or_default();
         Self {
             lapses: Mutex::new(Lapses::restore(unreported)),
@@ -71,6 +70,7 @@ impl StoredLapses {
 
     /// Writes changes as they occur, until `closed` is cancelled.
     pub(super) async fn run(self: Arc<Self>, closed: CancellationToken) {
+        self.save().await;
         while !closed.is_cancelled() {
             tokio::select! {
                 () = closed.cancelled() => {}
@@ -118,9 +118,7 @@ impl FileState {
         let has_removal = self.saved.keys().any(|id| !unreported.contains_key(id));
         let change =
             encode(&mut unreported.iter().filter(|(id, events)| self.saved.get(id) != Some(events)))?;
-        // The previous release would ignore the journal.
-        let may_append = !has_removal && self.file.path().parent().is_some_and(is_confirmed);
-        if !may_append || !self.file.append(&change) {
+        if has_removal || !self.file.append(&change) {
             self.file.replace(&encode(&mut unreported.iter())?)?;
         }
         self.saved = unreported;
@@ -154,7 +152,7 @@ mod tests {
     #[test]
     fn a_change_for_one_of_many_gateways_is_appended() {
         let directory = tempfile::tempdir().unwrap();
-        let file = JournaledFile::new(directory.path().join(FILE));
+        let file = JournaledFile::new(directory.path().join(FILE), directory.path());
         let mut state = FileState::new(file);
         let mut rewrites = |unreported: &BTreeMap<NodeId, Unreported>| {
             let before = fs::read(state.file.path()).ok();

@@ -83,16 +83,20 @@ impl SiteKeeper {
         manager: Option<Arc<CertificateManager>>,
         clock: Arc<dyn Clock>,
     ) -> Arc<Self> {
-        let file = data.map(|data| JournaledFile::new(data.sites_file()));
+        let file = data.map(|data| JournaledFile::new(data.sites_file(), data.path()));
         let load = |file: &JournaledFile| {
             let decode = |content: &[u8]| Roster::decode(content, &file.changes(content));
             load_or_quarantine(file.path(), "the list of sites", FILE_BYTES_MAX, decode)
         };
+        let mut roster = file.as_ref().and_then(load).unwrap_or_default();
+        if file.as_ref().is_some_and(JournaledFile::has_journal) {
+            roster.unsaved = Unsaved::Identity;
+        }
         let keeper = Self {
             core: core.clone(),
             manager,
             clock,
-            roster: Mutex::new(file.as_ref().and_then(load).unwrap_or_default()),
+            roster: Mutex::new(roster),
             members: SavedMembers::open(core, data),
             file: file.map(|file| Arc::new(Mutex::new(file))),
             maps_port: config.node.port_mapping,
