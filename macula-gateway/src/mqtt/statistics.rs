@@ -3,7 +3,7 @@
 //! They describe one gateway, so they bypass the mesh and the sessions' queues. Each subscribed connection polls the
 //! gateway's [`Statistics`], and nothing is computed while there is no such connection.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -59,15 +59,19 @@ impl Updates {
         deliveries
     }
 
-    /// Returns the values that have changed since they were last sent.
+    /// Returns the values that have changed since they were last sent. A topic that has gone, such as a retired site's, is cleared.
     pub(super) fn changed(
         &mut self,
         hub: &Hub,
         client: &Client,
         subscriptions: &[Arc<Subscription>],
     ) -> Vec<Delivery> {
+        let sample = hub.service::<Statistics>().sample(hub);
+        let current: HashSet<&Name> = sample.iter().map(|(topic, _)| topic).collect();
+        let gone = self.sent.keys().filter(|topic| !current.contains(topic));
+        let cleared: Vec<_> = gone.map(|topic| (topic.clone(), String::new())).collect();
         let mut deliveries = Vec::new();
-        for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {
+        for (topic, value) in sample.iter().chain(&cleared) {
             let matching = || subscriptions.iter().filter(|wanted| wanted.pattern.matches(topic));
             if self.sent.get(topic) == Some(value) || matching().next().is_none() || !may_read(client, topic)
             {
@@ -78,6 +82,7 @@ impl Updates {
             let identifiers = matching().filter_map(|wanted| wanted.identifier).collect();
             deliveries.push(delivery(hub, topic, value, retain, identifiers));
         }
+        self.sent.retain(|topic, _| current.contains(topic));
         deliveries
     }
 }

@@ -13,6 +13,7 @@ use macula::{Call, HandlerError, NodeId, Reply};
 use macula_gateway_clients::hash::hash;
 use macula_gateway_clients::publish::{Ingress, Will, publish_as};
 use macula_gateway_clients::users::Rights;
+use macula_proto::Backoff;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -30,8 +31,9 @@ use crate::store::SavedWill;
 /// Time for which changes are collected. A client that disconnects or reconnects within it causes no traffic.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
-/// Interval between the reviews that notice changed rights and inherited sessions.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(30);
+/// Intervals between the reviews that notice changed rights and inherited sessions. They start short after news of a
+/// server, since its policy and settings follow.
+const REVIEW_INTERVALS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Minimum average interval between requests to one server, and the number of requests that may come sooner.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(30);
@@ -96,6 +98,7 @@ impl WillUploader {
         let proxy = node.operator().proxy();
         let mut registration = None;
         let mut served = BTreeSet::new();
+        let mut interval = REVIEW_INTERVALS.min;
         // The wills of an orderly stop may not leave the outbox, so the servers hold them until they see the node leave.
         while !node.operator().is_shutting_down() {
             let mut events = node.member_events();
@@ -120,22 +123,20 @@ impl WillUploader {
             self.updates.send_modify(|count| *count += 1);
             tokio::select! {
                 biased;
-                () = self.servers_changed(&mut events) => {}
+                () = self.server_event(&mut events) => interval = REVIEW_INTERVALS.min,
                 () = self.wills.changed.notified() => {}
-                () = sleep(REVIEW_INTERVAL) => {}
+                () = sleep(interval) => interval = REVIEW_INTERVALS.after(interval),
             }
             sleep(SETTLE_TIME).await;
         }
     }
 
-    /// Waits until a server has come, gone or restarted, or until events were missed.
-    async fn servers_changed(&self, events: &mut EventReceiver) {
+    /// Waits for an event about a node that may be a server, or until events were missed.
+    async fn server_event(&self, events: &mut EventReceiver) {
         let operator = self.host.node().operator();
         while let Ok(event) = events.recv().await {
             // Most events are about other sites, and must not cost a scan of all members.
-            if operator.mesh().scope_of(&event.member().id()).is_none()
-                && operator.proxy().will_keepers() != self.current.lock().servers
-            {
+            if operator.mesh().scope_of(&event.member().id()).is_none() {
                 return;
             }
         }

@@ -165,6 +165,39 @@ async fn a_will_needs_the_rights_of_its_site_and_of_its_user() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_policy_that_arrives_after_the_server_does_not_delay_the_wills() {
+    let policy = |rules: &str| {
+        let all = "[everybody]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n";
+        Some(Policy::parse("test", &format!("{all}{rules}")).unwrap())
+    };
+    let world = world();
+    let server = will_server(&world).await;
+    let mut host = subscriber(&server, clean("host"), "#").await;
+    let lan = world.lan(1);
+    let van = start(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    van.node().operator().set_policy(policy(""));
+    let _device = mortal(&van, "z/gone").await;
+    van.node().operator().set_policy(policy("[role.authority]\nadmin = 'operator'"));
+    sleep(8 * SECOND).await;
+    set_uplink(&lan, false).await;
+    assert_eq!(received(&mut host).await, ["sites/van/z/gone bye"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_status_of_a_retired_site_is_cleared() {
+    let world = world();
+    let server = world.builder(&world.internet, "server").listen(SERVER);
+    let server = start(server.set("fleet.monitor", "true")).await;
+    let lan = world.lan(1);
+    let van = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    let mut alerts = subscriber(&server, clean("alerts"), "$SYS/sites/van").await;
+    assert_eq!(received(&mut alerts).await.len(), 1);
+    server.node().operator().retire_site(van.node().node_id(), true).await.unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(received(&mut alerts).await, ["$SYS/sites/van "]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_changed_will_uses_the_uplink_and_only_with_the_key() {
     let mut costs = Vec::new();
     for is_on in ["false", "true"] {
