@@ -130,7 +130,7 @@ fn failure(node: &Node, site: NodeId, mut error: RemoteAdminError) -> Failure {
     if let RemoteAdminError::Unreachable(cause) = &mut error
         && !node.members().iter().any(|member| member.id() == site)
     {
-        *cause = "it is offline".into();
+        *cause = cause_of_absence(node, &site).into();
     }
     let (code, what, hint) = match error {
         RemoteAdminError::Refused(_) => (ErrorCode::Forbidden, "refuses remote administration", None),
@@ -147,6 +147,10 @@ fn failure(node: &Node, site: NodeId, mut error: RemoteAdminError) -> Failure {
         ),
     };
     Failure::new(code, format!("node {} {what}: {error}", site.short())).hint(hint)
+}
+
+pub(crate) fn cause_of_absence(node: &Node, site: &NodeId) -> &'static str {
+    if node.operator().mesh().is_revoked(site) { "its certificate is revoked" } else { "it is offline" }
 }
 
 fn sanitize(received: Response<Incoming>) -> Response {

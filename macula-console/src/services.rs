@@ -19,6 +19,7 @@ use tokio::io::{AsyncWriteExt as _, sink, split};
 
 use crate::api::{ErrorCode, SignedInBy, forwarded};
 use crate::failure::Failure;
+use crate::forward::cause_of_absence;
 use crate::input::Query;
 use crate::request::Request;
 
@@ -116,7 +117,7 @@ fn failure(request: &Request, site: NodeId, service: &str, error: &ServiceError)
         }
         ServiceError::Unsupported => (ErrorCode::Conflict, Some("upgrade that node")),
         ServiceError::Unreachable(_) if request.node.members().iter().all(|member| member.id() != site) => {
-            cause = "it is offline".into();
+            cause = cause_of_absence(&request.node, &site).into();
             (ErrorCode::Unreachable, Some("`macula_ctl sites` shows when it was last seen"))
         }
         _ => (ErrorCode::Unreachable, None),

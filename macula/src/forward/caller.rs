@@ -89,7 +89,7 @@ impl Route {
             pause.await;
             let resumed = tokio::select! {
                 resumed = self.resume(carrier) => resumed,
-                () = self.departures.of_peer() => return carrier.fail("the site has stopped"),
+                how = self.departures.of_peer() => return carrier.fail(&format!("the site {how}")),
             };
             leg = match resumed {
                 Ok(next) => next,

@@ -1,9 +1,11 @@
-//! Notices that either node of a connection stops in order.
+//! Notices that either node of a connection stops in order, or that the peer is revoked.
 
 use std::time::Duration;
 
 use macula_membership::MemberState;
 use macula_proto::NodeId;
+use macula_trust::NodeStatus;
+use macula_trust::gossip::TrustStore;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -16,8 +18,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Departures {
     is_stopping: watch::Receiver<bool>,
     membership: AnyMembership,
-    /// `None` if the peer has connected before the news of its return has arrived.
-    peer: Option<NodeId>,
+    trust_store: TrustStore,
+    peer: NodeId,
+    /// Whether the peer has connected before the news of its return has arrived.
+    is_returning: bool,
 }
 
 impl Departures {
@@ -25,7 +29,9 @@ impl Departures {
         Self {
             is_stopping: core.is_forwarding_stopped.subscribe(),
             membership: core.membership.clone(),
-            peer: Some(peer).filter(|peer| !has_left(&core.membership, peer)),
+            trust_store: core.peer_view.trust_store.clone(),
+            peer,
+            is_returning: has_left(&core.membership, &peer),
         }
     }
 
@@ -34,9 +40,16 @@ impl Departures {
         let _ = self.is_stopping.clone().wait_for(|is_stopping| *is_stopping).await;
     }
 
-    /// Completes when the peer has left the mesh. Its last frames may have been lost, and older releases send none.
-    pub(super) async fn of_peer(&self) {
-        while !self.peer.is_some_and(|peer| has_left(&self.membership, &peer)) {
+    /// Completes when the peer has gone for good, and returns a phrase that says how. Its last frames may have been lost, and
+    /// older releases send none.
+    pub(super) async fn of_peer(&self) -> &'static str {
+        loop {
+            if self.trust_store.status(&self.peer) == NodeStatus::Revoked {
+                return "is revoked";
+            }
+            if !self.is_returning && has_left(&self.membership, &self.peer) {
+                return "has stopped";
+            }
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -133,6 +133,15 @@ async fn a_connection_ends_with_its_service_its_right_or_its_caller_s_certificat
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn revoking_the_site_ends_the_connection_for_its_caller() {
+    let fleet = Fleet::start().await;
+    let (mut stream, _service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
+    fleet.server.operator().mesh().revoke(fleet.van.node_id()).await.unwrap();
+    let error = in_time("the end", stream.read_u8()).await.unwrap_err();
+    assert!(error.to_string().contains("revoked"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_reset_is_passed_on_in_both_directions() {
     let fleet = Fleet::start().await;
     let (stream, mut service) = fleet.connect(&fleet.server, &fleet.van).await.unwrap();
