@@ -54,8 +54,7 @@ pub(crate) fn sockets() -> Result<Vec<NodeSocket>, CliError> {
     Ok(all.filter(|socket| seen.insert(socket.path.clone())).collect())
 }
 
-/// Returns the socket of this user's node `name`, preferring a live socket to a stale one. For root, other
-/// users' nodes are tried last.
+/// Returns the socket of this user's node `name`, unless it is stale. For root, other users' nodes are tried last.
 pub(crate) async fn by_name(name: &str) -> Option<PathBuf> {
     let file = format!("{name}.sock");
     let mut found: Vec<_> =
@@ -70,7 +69,7 @@ pub(crate) async fn by_name(name: &str) -> Option<PathBuf> {
             return Some(socket.clone());
         }
     }
-    found.into_iter().next()
+    None
 }
 
 /// Returns a message suffix that explains how to reach other nodes with this name, or an empty string.

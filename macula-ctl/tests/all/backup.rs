@@ -109,6 +109,7 @@ fn a_restored_server_revives_neither_tickets_nor_revoked_nodes() {
     user.wait_for(&["--node", "home", "mesh", "show"], "the home knows the revocation", is_revoked);
     let addr = server.addr();
     server.kill();
+    run(&user, &["--node", "cloud", "backup", &path(&user, "crashed.tar")]);
 
     assert_fails(&user, &["restore", &file], 9, "already holds a node");
     let directory = path(&user, "rebuilt");
