@@ -202,7 +202,8 @@ async fn follow_reports(weak: WeakNode) {
 }
 
 fn name_of(node: &Node, id: NodeId, claimed: Option<&str>) -> String {
-    node.operator().mesh().scope_of(&id).or(claimed.map(String::from)).unwrap_or_else(|| id.short())
+    // A revoked site keeps its name.
+    node.inner.trust_store.certified_scope(&id).or(claimed.map(String::from)).unwrap_or_else(|| id.short())
 }
 
 const fn status_of(health: SiteHealth) -> SiteStatus {

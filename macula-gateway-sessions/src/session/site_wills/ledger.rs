@@ -301,7 +301,7 @@ impl SiteWills {
     }
 
     fn review(&mut self, now: Instant, excused_until: Instant, review: &mut Review) {
-        if self.review_replacement(now, review) {
+        if self.review_replacement(now, excused_until, review) {
             return;
         }
         self.forget(&|it| it.retired_at.is_some());
@@ -329,8 +329,9 @@ impl SiteWills {
     }
 
     /// Hands the wills of a retired gateway to the new board that replaces it. Returns whether that is still to be done.
-    fn review_replacement(&mut self, now: Instant, review: &mut Review) -> bool {
-        let [old, others @ ..] = self.gateways.as_slice() else { return false };
+    fn review_replacement(&mut self, now: Instant, excused_until: Instant, review: &mut Review) -> bool {
+        let may_retry = self.may_retry(now, review);
+        let [old, others @ ..] = self.gateways.as_mut_slice() else { return false };
         let Some(retired_at) = old.retired_at.filter(|_| !old.wills.is_empty()) else { return false };
         if review.has_come(retired_at + REPLACEMENT_TIME, now) {
             review.expired_wills += if others.is_empty() { 0 } else { old.wills.len() as u64 };
@@ -341,8 +342,16 @@ impl SiteWills {
         let Some(since) = new.known_since.filter(|since| retired_at < *since + REPLACEMENT_TIME) else {
             return false;
         };
+        if let Some(absent_since) = new.absent_since {
+            if !review.has_come(excused_until.max(absent_since + GRACE), now) {
+                return true;
+            }
+            new.inherit(std::mem::take(&mut old.wills));
+            self.failure = None;
+            return false;
+        }
         // The clients get some time to find the new board.
-        if review.has_come(since + GRACE, now) && self.may_retry(now, review) {
+        if review.has_come(since + GRACE, now) && may_retry {
             review.jobs.push(Job {
                 site: self.key,
                 gateway: new.id,
@@ -417,6 +426,17 @@ impl SiteWills {
         }
         let gateway = self.gateways.iter().find(|it| it.absent_since.is_none() && it.unreported.is_some())?;
         Some(Job { site: self.key, gateway: gateway.id, task: Task::Report(gateway.unreported.clone()?) })
+    }
+}
+
+impl GatewayWills {
+    /// Adds the wills of a replaced board's clients that have not connected to this gateway. They are due at once.
+    fn inherit(&mut self, mut inherited: Vec<ExportedWill>) {
+        inherited.retain(|old| self.wills.iter().all(|new| new.will.topic != old.will.topic));
+        for mut exported in inherited {
+            exported.will.delay_secs = 0;
+            self.wills.push(exported);
+        }
     }
 }
 

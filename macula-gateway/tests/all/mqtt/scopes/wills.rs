@@ -184,14 +184,17 @@ async fn a_policy_that_arrives_after_the_server_does_not_delay_the_wills() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_status_of_a_retired_site_is_cleared() {
+async fn a_revoked_site_is_offline_until_it_is_retired() {
     let world = world();
     let server = world.builder(&world.internet, "server").listen(SERVER);
     let server = start(server.set("fleet.monitor", "true")).await;
     let lan = world.lan(1);
-    let van = settled(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    let van = settled(world.scoped(&lan, "pi").ticket(&ticket(&server, &lan).await)).await;
     let mut alerts = subscriber(&server, clean("alerts"), "$SYS/sites/van").await;
     assert_eq!(received(&mut alerts).await.len(), 1);
+    server.node().operator().mesh().revoke(van.node().node_id()).await.unwrap();
+    sleep(3 * MINUTE).await;
+    assert_eq!(received(&mut alerts).await, ["$SYS/sites/van offline"]);
     server.node().operator().retire_site(van.node().node_id(), true).await.unwrap();
     sleep(MINUTE).await;
     assert_eq!(received(&mut alerts).await, ["$SYS/sites/van "]);
