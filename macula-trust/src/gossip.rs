@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use macula_proto::{Clock, NodeId, Realm, UnixMillis};
+use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Authority, CertificateDer, Certified, Claims, TrustError};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -123,6 +124,18 @@ impl TrustStore {
     /// The system's error if the file cannot be written.
     pub fn save(&self) -> std::io::Result<()> {
         self.write(SaveMode::Replace)
+    }
+
+    /// Like [`save`](Self::save), without blocking. A failure is [recorded](Self::save_failure), and the write is retried.
+    pub async fn flush(&self) {
+        self.write_in_background(SaveMode::Replace).await;
+    }
+
+    async fn write_in_background(&self, mode: SaveMode) {
+        if self.shared.file.is_some() {
+            let store = self.clone();
+            let _ = spawn_blocking(move || store.write(mode)).await;
+        }
     }
 
     fn write(&self, mode: SaveMode) -> std::io::Result<()> {

@@ -47,7 +47,7 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
             decide(Method::DELETE, "replacements", &name, "the site keeps its board").await
         }
         FleetCommand::Replace { name, .. } => {
-            let outcome = "the next board with this name takes over the site, and the old one is then retired\n\
+            let outcome = "the next board that enrols here with this name takes over the site, and the old one is then retired\n\
                  readings that the old board has not delivered by then are lost";
             decide(Method::PUT, "replacements", &name, outcome).await
         }

@@ -5,6 +5,7 @@ use std::{fs, io};
 
 use macula_proto::{Timestamp, UnixMillis};
 use macula_transport::file::replace_own;
+use tokio::time::Instant;
 
 use super::files::MeshFiles;
 use super::invitation_store::InvitationStore;
@@ -12,6 +13,9 @@ use crate::MeshError;
 
 /// Running time for which a restored issuer assumes that members know revocations that it lacks.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+
+/// Time for the members that have enrolled since the backup to connect to a restored issuer.
+const RETURN_PERIOD: Duration = Duration::from_mins(2);
 
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----";
 
@@ -78,16 +82,26 @@ impl MeshFiles {
     }
 }
 
-/// The period after a restore, in which an issuer may not know the latest revocations.
+/// The period after a restore, in which an issuer may not know the latest revocations and members.
 pub(super) struct RecoveryPeriod {
     files: MeshFiles,
+    began: Instant,
     ends: Timestamp,
 }
 
 impl RecoveryPeriod {
     /// Starts the period if the node is [marked as restored](MeshFiles::mark_restored).
     pub(super) fn start(files: &MeshFiles, now: Timestamp) -> Option<Self> {
-        files.restored().exists().then(|| Self { files: files.clone(), ends: now + RECOVERY_PERIOD })
+        files.restored().exists().then(|| Self {
+            files: files.clone(),
+            began: Instant::now(),
+            ends: now + RECOVERY_PERIOD,
+        })
+    }
+
+    /// Returns whether the members that are online have had time to connect.
+    pub(super) fn have_members_returned(&self) -> bool {
+        self.began.elapsed() >= RETURN_PERIOD
     }
 
     /// Returns whether the period has ended, in which case it removes the mark.

@@ -101,8 +101,8 @@ pub(super) struct Enrollee {
     pub(super) claims: Option<Claims>,
     /// `None` if the node's release does not report them.
     pub(super) circumstances: Option<Circumstances>,
-    /// The nodes that have `name` as their scope and are not retired.
-    pub(super) namesakes: Vec<NodeId>,
+    /// The nodes that have `name` as their scope and are not retired, or `None` while a restored issuer waits for them.
+    pub(super) namesakes: Option<Vec<NodeId>>,
 }
 
 /// The in-memory list of a node's tickets.
@@ -195,6 +195,9 @@ impl Invitations {
             (_, Some(current)) if current != granted => return Err(Refused::Superseded),
             (Some(_), _) | (_, Some(_)) => {}
             (None, None) => {
+                let wait =
+                    "the server was just restored, and first waits for the sites that its backup lacks";
+                let namesakes = namesakes.ok_or_else(|| Refused::Other(wait.into()))?;
                 self.decisions.admit(terms, node, &name, &namesakes)?;
                 invitation.used.push(Use { node, name, at: now });
             }
@@ -316,7 +319,7 @@ mod tests {
 
     fn enrollee(n: u8) -> Enrollee {
         Enrollee {
-            namesakes: Vec::new(),
+            namesakes: None,
             node: id(n),
             name: format!("n{n}"),
             revoked_until: None,
@@ -357,7 +360,7 @@ mod tests {
     /// Returns the scope that node `n` gets. The tickets pass through their file first.
     fn enrol(all: &mut Invitations, n: u8, name: &str) -> Result<String, Refused> {
         *all = decode(&encode(all).unwrap()).unwrap();
-        let enrollee = Enrollee { name: name.into(), namesakes: all.enrolled_as(name), ..enrollee(n) };
+        let enrollee = Enrollee { name: name.into(), namesakes: Some(all.enrolled_as(name)), ..enrollee(n) };
         Ok(certified_scope(&all.redeem(NOW, &id(1), enrollee)?.roles).unwrap().into())
     }
 

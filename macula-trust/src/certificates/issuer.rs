@@ -365,9 +365,10 @@ impl CertificateIssuer {
         let revoked_until = self.shared.store.revoked_until(&node);
         let is_revoked = self.shared.store.status(&node) == NodeStatus::Revoked;
         let claims = self.shared.store.renewable(&node).filter(|_| !is_revoked).map(|newest| newest.claims);
+        let knows_members = self.shared.recovery.as_ref().is_none_or(RecoveryPeriod::have_members_returned);
         let redeemed = spawn_blocking(move || {
             issuer.invitations().change(|all| {
-                let namesakes = issuer.holders_of(all, &name);
+                let namesakes = knows_members.then(|| issuer.holders_of(all, &name));
                 let enrollee =
                     Enrollee { node, name, revoked_until, is_revoked, claims, circumstances, namesakes };
                 all.redeem(now, &ticket, enrollee)
@@ -579,7 +580,7 @@ mod tests {
             supersedes: Vec::new(),
         };
         let enrollee = Enrollee {
-            namesakes: Vec::new(),
+            namesakes: None,
             node,
             name: "late".into(),
             revoked_until: None,

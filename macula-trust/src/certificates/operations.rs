@@ -1,5 +1,6 @@
 //! Operator actions: creating, joining and closing a mesh, and managing its tickets.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::site_names::{BoardDecision, WaitingBoard};
 use super::{CertificateManager, Invite, Refused, USES_MAX, enrolment, holds_key};
 use crate::authority::{AUTHORITY_ROLE, SEGMENT_ROLE};
 use crate::gossip::Statement;
+use crate::policy::certified_scope;
 use crate::realm_keys::IssuedKeys;
 use crate::{MeshError, NodeStatus, Ticket};
 
@@ -188,6 +190,28 @@ impl CertificateManager {
     /// Returns the nodes that have the scope `name` and are not retired.
     pub fn boards_named(&self, name: &str) -> Vec<NodeId> {
         self.issuer.holders_of(&self.issuer.invitations().current(), name)
+    }
+
+    /// Returns the scopes that fleet tickets have given to several live nodes, none of which is being replaced, each with its nodes.
+    ///
+    /// An issuer gives a name out again if it was restored or cut off, and has not heard of the first node. Only issuers report that.
+    pub fn duplicate_names(&self) -> BTreeMap<String, Vec<NodeId>> {
+        let mut boards = BTreeMap::<String, Vec<NodeId>>::new();
+        if self.issuer.authority().is_none() {
+            return boards;
+        }
+        let replaced = self.replaced_boards();
+        for id in self.hooks.members() {
+            if let NodeStatus::Member(claims) = self.store.status(&id)
+                && claims.roles.iter().any(|role| role == SEGMENT_ROLE)
+                && let Some(scope) = certified_scope(&claims.roles)
+                && replaced.iter().all(|(old, _)| *old != id)
+            {
+                boards.entry(scope.into()).or_default().push(id);
+            }
+        }
+        boards.retain(|_, nodes| nodes.len() > 1);
+        boards
     }
 
     /// Records a decision about a node and the scope `name`.

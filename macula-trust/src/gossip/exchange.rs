@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::erase::boxed;
-use macula_transport::tasks::spawn_blocking;
 
 use macula_proto::{Capabilities, Frame, FrameKind, NodeId, Timestamp, wire};
 use macula_transport::{
@@ -200,7 +199,7 @@ impl<T: Transport> CertificateGossip<T> {
             }
             if save_at.is_some_and(|at| at <= now) {
                 (saved, save_at) = (current, None);
-                self.save(SaveMode::Append).await;
+                self.store.write_in_background(SaveMode::Append).await;
             }
             if shared.last_save.has_failed() {
                 save_at = save_at.into_iter().chain([shared.clock.now() + SAVE_RETRY_INTERVAL]).min();
@@ -218,14 +217,14 @@ impl<T: Transport> CertificateGossip<T> {
         }
         let has_changed = shared.table.read().changes().notices != saved.notices;
         if has_changed || shared.last_save.has_failed() || has_journal() {
-            self.save(SaveMode::Replace).await;
+            self.store.write_in_background(SaveMode::Replace).await;
         }
     }
 
     /// Fetches and saves the notices that `peer` shows to this node. Returns `false` if the exchange has failed.
     pub async fn learn_from(&self, peer: NodeId) -> bool {
         let is_complete = matches!(timeout(EXCHANGE_TIMEOUT, boxed(self.sync(peer))).await, Ok(Ok(())));
-        self.save(SaveMode::Append).await;
+        self.store.write_in_background(SaveMode::Append).await;
         is_complete
     }
 
@@ -249,14 +248,6 @@ impl<T: Transport> CertificateGossip<T> {
     /// which does not gossip certificates.
     fn learn_chain(&self, id: NodeId) {
         self.store.learn(Some(id), || self.admission.chain_of(&id));
-    }
-
-    async fn save(&self, mode: SaveMode) {
-        if self.store.shared.file.is_some() {
-            let store = self.store.clone();
-            // The store records a failure.
-            let _ = spawn_blocking(move || store.write(mode)).await;
-        }
     }
 
     /// Starts the exchanges that are due, and returns when the next one can start.

@@ -157,7 +157,7 @@ impl Mesh {
     /// [`Error::Mesh`] if the node already has an authority, or has no data directory.
     pub fn create(&self, name: &str, realms: Vec<Realm>) -> Answer<Vec<NodeId>> {
         let name = name.to_owned();
-        self.run(|manager| async move { manager.create(&name, realms).await })
+        self.announce(|manager| async move { manager.create(&name, realms).await })
     }
 
     /// Obtains a certificate for the running node with a ticket, and connects to the issuer if the node is
@@ -198,7 +198,7 @@ impl Mesh {
     /// [`Error::Mesh`] if this node does not hold the authority's key, or if members without a certificate
     /// would be excluded and `forced` is not set.
     pub fn close(&self, forced: bool) -> Answer<()> {
-        self.run(move |manager| async move { manager.close(true, forced) })
+        self.announce(move |manager| async move { manager.close(true, forced) })
     }
 
     /// Reopens the mesh to nodes without a certificate.
@@ -206,7 +206,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn open(&self) -> Answer<()> {
-        self.run(|manager| async move { manager.close(false, true) })
+        self.announce(|manager| async move { manager.close(false, true) })
     }
 
     /// Creates a ticket, which other nodes pass to [`NodeBuilder::ticket`](crate::NodeBuilder::ticket) to
@@ -273,7 +273,7 @@ impl Mesh {
     /// [`Error::Mesh`] if this node does not hold the authority's key, or the previous rotation is still in
     /// progress.
     pub fn rotate(&self) -> Answer<()> {
-        self.run(|manager| async move { manager.rotate(false).await })
+        self.announce(|manager| async move { manager.rotate(false).await })
     }
 
     /// Replaces an authority whose key may have leaked.
@@ -285,7 +285,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn rotate_at_once(&self) -> Answer<()> {
-        self.run(|manager| async move { manager.rotate(true).await })
+        self.announce(|manager| async move { manager.rotate(true).await })
     }
 
     /// Replaces the realm keys, which encrypt records stored on nodes of other realms. Members fetch the new
@@ -295,7 +295,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, or a rotation is in progress.
     pub fn replace_realm_keys(&self) -> Answer<()> {
-        self.run(|manager| async move { manager.replace_realm_keys() })
+        self.announce(|manager| async move { manager.replace_realm_keys() })
     }
 
     /// Returns the members whose certificate is from a former authority.
@@ -308,7 +308,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key.
     pub fn retire_former(&self) -> Answer<()> {
-        self.run(|manager| async move { manager.retire_all_former().await })
+        self.announce(|manager| async move { manager.retire_all_former().await })
     }
 
     /// Returns the authority's certificate as PEM, optionally with its private key. Anyone with the key can
@@ -327,7 +327,7 @@ impl Mesh {
     /// [`Error::Mesh`] if `pem` is not an authority with its key, or belongs to another mesh.
     pub fn import(&self, pem: &str) -> Answer<Vec<NodeId>> {
         let pem = pem.to_owned();
-        self.run(|manager| async move { manager.import(&pem).await })
+        self.announce(|manager| async move { manager.import(&pem).await })
     }
 
     /// Encrypts the authority's key on this node's disk, or decrypts it if `passphrase` is `None`. After a
@@ -360,7 +360,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is this node.
     pub fn revoke(&self, node: NodeId) -> Answer<bool> {
-        self.run(move |manager| async move { manager.revoke(node) })
+        self.announce(move |manager| async move { manager.revoke(node) })
     }
 
     /// Lifts a node's revocation, making its certificates valid again.
@@ -368,7 +368,7 @@ impl Mesh {
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is not revoked.
     pub fn readmit(&self, node: NodeId) -> Answer<()> {
-        self.run(move |manager| async move { manager.readmit(node) })
+        self.announce(move |manager| async move { manager.readmit(node) })
     }
 
     /// Returns the revoked nodes that have no newer certificate.
@@ -448,6 +448,23 @@ impl Mesh {
         self.node.on_node_with(self.node.manager(), |manager| {
             let work = work(manager);
             async move { work.await.map_err(Error::from) }
+        })
+    }
+
+    /// Runs `work` that makes statements of the authority, and saves them. No peer may be online to return them after a crash.
+    fn announce<T, W>(&self, work: impl FnOnce(Arc<CertificateManager>) -> W) -> Answer<T>
+    where
+        T: Send + 'static,
+        W: Future<Output = Result<T, MeshError>> + Send + 'static,
+    {
+        let store = self.store().clone();
+        self.run(|manager| {
+            let work = work(manager);
+            async move {
+                let outcome = work.await?;
+                store.flush().await;
+                Ok(outcome)
+            }
         })
     }
 }

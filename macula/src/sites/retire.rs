@@ -60,6 +60,7 @@ impl Operator<'_> {
             let (sessions, session_messages) = operator.gateway().map_or((0, 0), |it| it.sessions_of(site));
             let scope = operator.mesh().scope_of(&site);
             let holds_key = manager.retire_node(site)?;
+            node.inner.trust_store.flush().await;
             // An order to discard is void while its subject is a member.
             let _ = timeout(EXPULSION_TIMEOUT, until_expelled(&node, site)).await;
             let backlogs = backlogs_for(&node, site);
@@ -108,6 +109,7 @@ impl Operator<'_> {
             if let Some(undelivered) = undelivered {
                 undelivered.record(&node);
             }
+            node.inner.trust_store.flush().await;
             report!(
                 node.inner.core.events,
                 Info,

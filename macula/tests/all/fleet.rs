@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula::backup::{BackupReader, RestoreOptions};
 use macula::mesh::{BoardDecision, FleetTerms, Invite};
 use macula::testing::{Injected, MemoryUdp, Router};
 use macula::{Node, NodeBuilder, Publish};
@@ -204,4 +205,62 @@ async fn server_warns_of_a_replaced_board_that_keeps_running() {
     operator.replace_site(old, new.node_id()).await.unwrap();
     sleep(SETTLED).await;
     assert!(warns().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn revocation_is_on_disk_when_it_is_confirmed() {
+    let fleet = Fleet::start(2).await;
+    let operator = fleet.server.operator();
+    let saved = || std::fs::read(fleet.data.path().join("server/notices")).unwrap();
+    let [van, shop] = [0, 1].map(|n| fleet.sites[n].node_id());
+    fleet.sites[1].shutdown().await;
+    sleep(SETTLED).await;
+    let before = saved();
+    operator.mesh().revoke(van).await.unwrap();
+    let between = saved();
+    operator.retire_site(shop, false).await.unwrap();
+    assert!(before != between && between != saved());
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_server_waits_for_the_holders_of_names_and_reports_a_duplicate() {
+    for is_holder_online in [true, false] {
+        let mut fleet = Fleet::start(0).await;
+        let mut backup = Vec::new();
+        fleet.server.operator().backup().await.unwrap().write_to(&mut backup).unwrap();
+        let original = fleet.board(0, "barn").await;
+        sleep(SETTLED).await;
+        if !is_holder_online {
+            original.shutdown().await;
+        }
+        fleet.server.shutdown().await;
+        drop(fleet.server);
+        sleep(SETTLED).await;
+        let target = fleet.data.path().join("restored");
+        BackupReader::open(&*backup).unwrap().restore(&target, RestoreOptions::default()).unwrap();
+        let server = builder(fleet.internet.clone(), &fleet.data, "restored").listen("203.0.113.1:4000");
+        fleet.server = server.start().await.unwrap();
+
+        let refusal = async |n| fleet.board_builder(n, "barn").await.start().await.unwrap_err().to_string();
+        assert!(refusal(1).await.contains("just restored"));
+        sleep(2 * SETTLED).await;
+        if is_holder_online {
+            let refusal = refusal(2).await;
+            assert!(refusal.contains("another site has this name"), "{refusal}");
+            continue;
+        }
+        let operator = fleet.server.operator();
+        let warns =
+            async || format!("{:?}", operator.health_report().await).contains("under the name `barn`");
+        let namesake = fleet.board(2, "barn").await;
+        sleep(SETTLED).await;
+        assert!(!warns().await);
+        let network = fleet.internet.site(Router::home([198, 51, 100, 9].into()));
+        let original = builder(network, &fleet.data, "node0").name("barn").set("scope.enabled", "true");
+        let _original = original.listen("192.168.1.2:4000").start().await.unwrap();
+        sleep(SETTLED).await;
+        assert!(warns().await);
+        operator.retire_site(namesake.node_id(), true).await.unwrap();
+        assert!(!warns().await);
+    }
 }

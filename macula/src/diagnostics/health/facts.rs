@@ -37,6 +37,7 @@ impl Node {
             .chain(self.durable_checks())
             .chain(self.gateway_checks())
             .chain(self.scope_check())
+            .chain(self.duplicate_name_check())
             .chain(self.restore_check())
             .chain(super::clock::clock_check(core.durable.clock()))
             .chain(self.plugin_checks())

@@ -1,16 +1,30 @@
-//! The health check of the node's scope.
+//! The health checks of the node's scope, and of the scopes that it has certified.
 
 use macula_diagnostics::Finding;
 use macula_diagnostics::health::HealthFinding;
 use macula_diagnostics::health::name::SCOPE;
 use macula_diagnostics::text::count;
 use macula_membership::{Member, Membership as _};
+use macula_proto::NodeId;
 use macula_proto::spelling::to_mqtt;
 
 use crate::Node;
 use crate::diagnostics::display_name;
 
 impl Node {
+    pub(super) fn duplicate_name_check(&self) -> Option<HealthFinding> {
+        let (name, boards) = self.inner.certificates.running().ok()?.duplicate_names().pop_first()?;
+        let ids: Vec<_> = boards.iter().map(NodeId::short).collect();
+        Some(Finding::warning(
+            SCOPE,
+            format!(
+                "the boards {} have enrolled under the name `{name}`, and share its users, values and commands",
+                ids.join(" and ")
+            ),
+            "find the wrong one in `macula_ctl sites`, and run `macula_ctl sites retire --yes ID`",
+        ))
+    }
+
     pub(super) fn scope_check(&self) -> Option<HealthFinding> {
         let core = &self.inner.core;
         let own = core.scope.as_ref()?;
