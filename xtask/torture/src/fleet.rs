@@ -113,11 +113,15 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
             }
         }
     };
+    let scenario = async {
+        tokio::join!(faults::inject(world, &plan.faults), sleep(plan.duration));
+        // The devices keep running, since a replacement is complete only when one has subscribed at the new board.
+        check::convergence(world).await;
+    };
     tokio::select! {
         () = readings => {}
-        _ = async { tokio::join!(faults::inject(world, &plan.faults), sleep(plan.duration)) } => {}
+        () = scenario => {}
     }
-    check::convergence(world).await;
     check::sign_ins(world).await;
     check::readings(world, plan.first_starts.len()).await;
 }
