@@ -12,7 +12,7 @@ use macula::pubsub::Turn;
 use macula::pubsub::durable::{DropReason, DurableError, LossJournal};
 use macula_gateway_clients::hash::hash;
 use macula_gateway_clients::publish::{Outgoing, PublishFailure, Reached, Will};
-use macula_gateway_clients::users::Rights;
+use macula_gateway_clients::users::{ANONYMOUS, Rights};
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -40,7 +40,7 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
 const SUPERSEDES_FOR: Duration = Duration::from_secs(120);
 
 /// Maximum number of registrations in one generation of [`Registrations`].
-const REGISTRATIONS_MAX: usize = 10_000;
+const REGISTRATIONS_MAX: usize = 20_000;
 
 /// The wills that are being published.
 pub struct Wills {
@@ -64,6 +64,7 @@ struct Registrations {
     older: HashMap<u64, Registration>,
 }
 
+#[derive(Clone, Copy)]
 struct Registration {
     /// The digest of the session's name.
     session: u64,
@@ -108,10 +109,13 @@ impl Wills {
         if registrations.newer.len() >= REGISTRATIONS_MAX {
             registrations.older = std::mem::take(&mut registrations.newer);
         }
-        registrations.newer.insert(key(will, &state.name), registration);
+        // A new board's devices are anonymous until its users arrive.
+        for user in [&state.name.user, ANONYMOUS] {
+            registrations.newer.insert(key(will, user), registration);
+        }
     }
 
-    /// Returns whether the client of a failed gateway has returned under another client id.
+    /// Returns whether the client of a failed gateway has returned under another client id, or with a user name.
     ///
     /// Programs such as zigbee2mqtt pick a random id at each start. Their previous will would overwrite the status
     /// that they have just retained, and nothing would correct it.
@@ -119,7 +123,7 @@ impl Wills {
         if !will.is_inherited || !will.message.retain {
             return false;
         }
-        let key = key(will, name);
+        let key = key(will, &name.user);
         let registrations = self.registrations.lock();
         let latest = registrations.newer.get(&key).or_else(|| registrations.older.get(&key));
         latest.is_some_and(|latest| latest.session != name.digest() && latest.at.elapsed() < SUPERSEDES_FOR)
@@ -315,7 +319,7 @@ fn loss_reason(error: &PublishFailure) -> Option<DropReason> {
 }
 
 /// Returns a hash of a will's user, topic and payload.
-fn key(will: &Will, name: &SessionName) -> u64 {
+fn key(will: &Will, user: &str) -> u64 {
     let message = &will.message;
-    hash(&[name.user.as_bytes(), &[0], message.topic.as_str().as_bytes(), &[0], &message.payload.bytes[..]])
+    hash(&[user.as_bytes(), &[0], message.topic.as_str().as_bytes(), &[0], &message.payload.bytes[..]])
 }

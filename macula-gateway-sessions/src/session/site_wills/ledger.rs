@@ -67,6 +67,9 @@ struct GatewayWills {
     due: Vec<ExportedWill>,
     /// The topics of the scope's published wills, if the gateway has to get a report.
     unreported: Option<Vec<String>>,
+    /// The retained wills of a replaced board that were published in this one's absence, and have yet to become its values.
+    #[serde(default)]
+    inherited: Vec<ExportedWill>,
     #[serde(skip)]
     version: u64,
     #[serde(skip)]
@@ -210,6 +213,10 @@ impl WillLedger {
         site.failure = (!has_succeeded).then_some((now, delay));
         let Some(gateway) = site.gateways.iter_mut().find(|it| it.id == job.gateway) else { return };
         match &job.task {
+            // The board keeps refusing if it no longer exports those topics.
+            Task::HandOver(_) if !gateway.inherited.is_empty() && (has_succeeded || delay == BACKOFF.max) => {
+                gateway.inherited.clear();
+            }
             Task::HandOver(_) if has_succeeded => site.forget(&|it| it.retired_at.is_some()),
             Task::Publish(wills) if has_succeeded => gateway.due.retain(|it| !contains(wills, it.key)),
             Task::Report(topics) if has_succeeded => {
@@ -286,6 +293,7 @@ impl SiteWills {
             wills: Vec::new(),
             due: Vec::new(),
             unreported: unreported.filter(|_| self.is_missing),
+            inherited: Vec::new(),
             version: 0,
             absent_since: None,
             known_since: None,
@@ -424,17 +432,26 @@ impl SiteWills {
                 task: Task::Publish(gateway.due.clone()),
             });
         }
-        let gateway = self.gateways.iter().find(|it| it.absent_since.is_none() && it.unreported.is_some())?;
-        Some(Job { site: self.key, gateway: gateway.id, task: Task::Report(gateway.unreported.clone()?) })
+        self.gateways.iter().filter(|it| it.absent_since.is_none()).find_map(|gateway| {
+            let task = match &gateway.unreported {
+                Some(topics) => Task::Report(topics.clone()),
+                None if gateway.inherited.is_empty() => return None,
+                None => Task::HandOver(gateway.inherited.clone()),
+            };
+            Some(Job { site: self.key, gateway: gateway.id, task })
+        })
     }
 }
 
 impl GatewayWills {
     /// Adds the wills of a replaced board's clients that have not connected to this gateway. They are due at once.
-    fn inherit(&mut self, mut inherited: Vec<ExportedWill>) {
-        inherited.retain(|old| self.wills.iter().all(|new| new.will.topic != old.will.topic));
-        for mut exported in inherited {
+    fn inherit(&mut self, mut wills: Vec<ExportedWill>) {
+        wills.retain(|old| self.wills.iter().all(|new| new.will.topic != old.will.topic));
+        for mut exported in wills {
             exported.will.delay_secs = 0;
+            if exported.will.retain {
+                self.inherited.push(exported.clone());
+            }
             self.wills.push(exported);
         }
     }

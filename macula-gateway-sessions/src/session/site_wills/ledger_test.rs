@@ -113,14 +113,14 @@ fn a_new_board_gets_the_wills_of_the_one_that_it_replaces() {
 #[test]
 fn a_new_board_that_fails_before_the_handover_has_the_wills_of_both_published() {
     let mut server = Fixture::new();
-    server.update(1, 1, vec![will('A', 0), will('b', 300)]);
+    server.update(1, 1, vec![will('A', 0), will('B', 300), will('d', 0)]);
     server.update(2, 1, vec![will('A', 0), will('c', 0)]);
     server.ledger.retire(server.now, &|it| *it == id(1));
     server.are_jobs_failing = true;
-    assert!(server.run(60, &[2]).iter().all(|line| line.ends_with("hand 2 to 2")));
+    assert!(server.run(60, &[2]).iter().all(|line| line.ends_with("hand 3 to 2")));
     server.are_jobs_failing = false;
-    assert_eq!(server.run(600, &[]), ["15 publish Acb"]);
-    assert_eq!(server.run(600, &[2]), ["0 report [Acb] to 2"]);
+    assert_eq!(server.run(600, &[]), ["15 publish AcBd"]);
+    assert_eq!(server.run(600, &[2]), ["0 report [AcBd] to 2", "0 hand 1 to 2"]);
 }
 
 #[test]

@@ -392,6 +392,18 @@ async fn a_restored_will_is_discarded_if_the_device_returns_with_another_id() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_will_is_discarded_if_its_anonymous_device_returns_with_a_user() {
+    let sites = Sites::new(10_000);
+    let gateway = sites.gateway_with_restored_will().await;
+    gateway.node().operator().gateway().unwrap().set_user("plug", Some("secret")).unwrap();
+    let mut watcher = subscriber(&gateway, Connect { user: Some("plug"), ..clean("watcher") }).await;
+    let device = Connect { user: Some("plug"), ..with_status() }.to(&gateway).await;
+    expect_nothing(&mut watcher).await;
+    drop(device);
+    expect(&mut watcher, 0..1).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replicated_will_is_discarded_if_the_device_returns_with_another_id() {
     let sites = Sites::new(10_000);
     let [a, b, c] = sites.start().await;

@@ -1,5 +1,7 @@
 //! A server with `fleet.wills` publishes the wills of a missing site.
 
+use std::time::Duration;
+
 use macula::authorization::Policy;
 
 use super::values::ticket;
@@ -250,6 +252,16 @@ async fn both_sides_agree_on_a_device_that_leaves_during_an_outage() {
 
 #[tokio::test(start_paused = true)]
 async fn a_board_that_is_replaced_at_once_leaves_its_wills_to_the_new_one() {
+    replace_at_once(Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_board_that_misses_the_handover_gets_the_wills_when_it_returns() {
+    replace_at_once(3 * MINUTE).await;
+}
+
+/// Replaces a board before its wills are published. The new one then loses its uplink for `outage`.
+async fn replace_at_once(outage: Duration) {
     let world = world();
     let server = will_server(&world).await;
     let lan = world.lan(1);
@@ -264,6 +276,12 @@ async fn a_board_that_is_replaced_at_once_leaves_its_wills_to_the_new_one() {
     let new = start(new).await;
     sleep(5 * SECOND).await;
     server.node().operator().replace_site(old.node().node_id(), new.node().node_id()).await.unwrap();
+    if !outage.is_zero() {
+        new_lan.change_router(|router| router.blocks = |_| true);
+        sleep(outage).await;
+        assert_eq!(retained(&server, "#").await, ["sites/van/z/plug bye"]);
+        set_uplink(&new_lan, true).await;
+    }
     sleep(3 * MINUTE).await;
     assert_eq!(retained(&new, "#").await, ["z/plug bye"]);
     assert_eq!(retained(&server, "#").await, ["sites/van/z/plug bye"]);
