@@ -23,7 +23,7 @@
 //!  ├── assignment.json        a site's part of that file
 //!  ├── port                   the last port used, if none is configured
 //!  ├── saved-config.json      values saved with `config set --save`, and their trials
-//!  ├── *.copy                 copies of that file, `notices` and `policy.deployed`, for their repair
+//!  ├── *.copy                 copies of that file and of others that restrict the node, for their repair
 //!  ├── *.json.journal         recent changes of a large list; `notices` has one too
 //!  ├── last-good/             copies of the configuration file and of restricting files that it names
 //!  ├── tokens.json            hashes of access tokens (docs/reference/console.md)

@@ -149,6 +149,7 @@ pub mod data_dir {
         BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private, upgrade,
     };
     pub use macula_transport::file;
+    pub use macula_trust::last_good::{Mirrored, MirroredFile};
 }
 
 /// Detection of file descriptor exhaustion, which stops a process from accepting connections and opening

@@ -113,7 +113,9 @@ impl Injection {
         let downtime = self.fault.length / 2;
         server.stop(downtime).await?;
         if self.world.has_bug(PlantedBug::ForgetFile) {
-            let _ = std::fs::remove_file(server.data_dir().join("fleet.json"));
+            for name in ["fleet.json", "fleet.json.copy"] {
+                let _ = std::fs::remove_file(server.data_dir().join(name));
+            }
         }
         sleep(downtime).await;
         Some(())
