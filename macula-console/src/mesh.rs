@@ -112,9 +112,10 @@ pub(crate) async fn revoke(
 ) -> Document<api::Revoked> {
     let id = node.parse().map_err(Failure::invalid)?;
     let mesh = request.node.operator().mesh();
-    let holds_key = if undo { mesh.readmit(id).await.map(|()| false)? } else { mesh.revoke(id).await? };
+    let outcome = if undo { mesh.readmit(id).await.map(|()| false) } else { mesh.revoke(id).await };
+    // A revocation that could not be saved is in force too.
     request.shared.http_server.streams.recheck();
-    json(api::Revoked { node, revoked: !undo, holds_key })
+    json(api::Revoked { node, revoked: !undo, holds_key: outcome? })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -446,7 +446,7 @@ fn mesh(error: &MeshError) -> CodeAndHint {
             (ErrorCode::Conflict, Some("add `--yes` to retire it anyway, or `force` in the API"))
         }
         E::NotRevoked(_) => (ErrorCode::NotFound, Some("`macula_ctl mesh show` lists the revoked nodes")),
-        E::File { .. } | E::Content { .. } => (ErrorCode::Internal, Some(DISK_HINT)),
+        E::File { .. } | E::Content { .. } | E::Unsaved(_) => (ErrorCode::Internal, Some(DISK_HINT)),
         E::Unsaid(_) => (ErrorCode::Overloaded, None),
         E::Full => (ErrorCode::Overloaded, Some("remove a ticket with `macula_ctl invite withdraw ID`")),
         _ => (ErrorCode::Invalid, None),

@@ -130,6 +130,11 @@ pub enum MeshError {
         /// The underlying I/O error.
         cause: Arc<io::Error>,
     },
+    /// A change is in force, but is not on disk yet. The node keeps trying.
+    #[error(
+        "the change is in force, but a restart undoes it unless it is saved or a peer has received it by then: {0}"
+    )]
+    Unsaved(String),
     /// A file has invalid contents.
     #[error("{}: {cause}", path.display())]
     Content {

@@ -49,7 +49,7 @@ pub type NoticesFile = GossipFile;
 use crate::certificates::holds_key;
 use crate::policy::Policy;
 use crate::unsaved::SaveStatus;
-use crate::{NodeStatus, StatusSource};
+use crate::{MeshError, NodeStatus, StatusSource};
 use notice::NoticeHash;
 use scheduler::Scheduler;
 use table::Table;
@@ -126,9 +126,13 @@ impl TrustStore {
         self.write(SaveMode::Replace)
     }
 
-    /// Like [`save`](Self::save), without blocking. A failure is [recorded](Self::save_failure), and the write is retried.
-    pub async fn flush(&self) {
+    /// Like [`save`](Self::save), without blocking.
+    ///
+    /// # Errors
+    /// [`MeshError::Unsaved`] if the file cannot be written. [`CertificateGossip::run`] keeps trying.
+    pub async fn flush(&self) -> Result<(), MeshError> {
         self.write_in_background(SaveMode::Replace).await;
+        self.save_failure().map_or(Ok(()), |cause| Err(MeshError::Unsaved(cause)))
     }
 
     async fn write_in_background(&self, mode: SaveMode) {

@@ -358,7 +358,8 @@ impl Mesh {
     /// revocation, so [replace the authority](Self::rotate_at_once) and revoke it again.
     ///
     /// # Errors
-    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is this node.
+    /// [`Error::Mesh`] if this node does not hold the authority's key, or `node` is this node. After
+    /// [`MeshError::Unsaved`], the revocation is in force but may not survive a restart.
     pub fn revoke(&self, node: NodeId) -> Answer<bool> {
         self.announce(move |manager| async move { manager.revoke(node) })
     }
@@ -462,7 +463,7 @@ impl Mesh {
             let work = work(manager);
             async move {
                 let outcome = work.await?;
-                store.flush().await;
+                store.flush().await?;
                 Ok(outcome)
             }
         })

@@ -44,7 +44,8 @@ impl Operator<'_> {
     ///
     /// # Errors
     /// [`Error::Mesh`] if this node does not hold the authority's key, if `site` is this node or unknown, or if it is
-    /// alive and `forced` is not set. [`Error::Durable`] if the disk fails, in which case the site is revoked.
+    /// alive and `forced` is not set. [`Error::Durable`] or [`MeshError::Unsaved`] if the disk fails, in which case the
+    /// site is revoked.
     pub fn retire_site(self, site: NodeId, forced: bool) -> Answer<Retirement> {
         let node = self.node.clone();
         self.node.on_node(async move {
@@ -60,7 +61,7 @@ impl Operator<'_> {
             let (sessions, session_messages) = operator.gateway().map_or((0, 0), |it| it.sessions_of(site));
             let scope = operator.mesh().scope_of(&site);
             let holds_key = manager.retire_node(site)?;
-            node.inner.trust_store.flush().await;
+            let saved = node.inner.trust_store.flush().await;
             // An order to discard is void while its subject is a member.
             let _ = timeout(EXPULSION_TIMEOUT, until_expelled(&node, site)).await;
             let backlogs = backlogs_for(&node, site);
@@ -82,6 +83,7 @@ impl Operator<'_> {
                 messages = messages,
                 sessions = sessions
             );
+            saved?;
             let is_everywhere = backlogs.iter().all(|backlog| operator.may_manage_backlogs(&backlog.realm));
             Ok(Retirement { backlogs, sessions, session_messages, is_everywhere, holds_key })
         })
@@ -109,7 +111,6 @@ impl Operator<'_> {
             if let Some(undelivered) = undelivered {
                 undelivered.record(&node);
             }
-            node.inner.trust_store.flush().await;
             report!(
                 node.inner.core.events,
                 Info,
@@ -118,7 +119,7 @@ impl Operator<'_> {
                 node = site,
                 successor = successor
             );
-            Ok(())
+            Ok(node.inner.trust_store.flush().await?)
         })
     }
 }

@@ -52,7 +52,8 @@ pub(super) fn on_peer_refused(node: &Node, event: &NodeEvent) {
     let site = node.inner.trust_store.certified_scope(&board);
     if let Some(site) = site.filter(|site| !mesh.boards_named(site).is_empty()) {
         let message = format!(
-            "the old board of {site} is still running, and the messages of its devices reach nobody else: switch it off"
+            "a retired board of {site} is still running, and the messages of its devices reach nobody else: switch off {}",
+            board.short()
         );
         warn(node, message);
     }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use macula::backup::{BackupReader, RestoreOptions};
-use macula::mesh::{BoardDecision, FleetTerms, Invite};
+use macula::mesh::{BoardDecision, FleetTerms, Invite, MeshError};
 use macula::testing::{Injected, MemoryUdp, Router};
-use macula::{Node, NodeBuilder, Publish};
+use macula::{Error, Node, NodeBuilder, Publish};
 use macula_testkit::wait_until_within;
 use tempfile::TempDir;
 use tokio::runtime::Handle;
@@ -199,7 +199,8 @@ async fn server_warns_of_a_replaced_board_that_keeps_running() {
     let new = fleet.board(1, "site0").await;
     sleep(SETTLED).await;
     let warns = async || {
-        format!("{:?}", operator.health_report().await).contains("the old board of site0 is still running")
+        let warning = format!("reach nobody else: switch off {}", old.short());
+        format!("{:?}", operator.health_report().await).contains(&warning)
     };
     assert!(!warns().await);
     operator.replace_site(old, new.node_id()).await.unwrap();
@@ -220,6 +221,13 @@ async fn revocation_is_on_disk_when_it_is_confirmed() {
     let between = saved();
     operator.retire_site(shop, false).await.unwrap();
     assert!(before != between && between != saved());
+
+    let path = fleet.data.path().join("server/notices");
+    operator.mesh().readmit(van).await.unwrap();
+    std::fs::remove_file(&path).and_then(|()| std::fs::create_dir(&path)).unwrap();
+    let outcome = operator.mesh().revoke(van).await;
+    assert!(matches!(outcome, Err(Error::Mesh(MeshError::Unsaved(_)))), "{outcome:?}");
+    assert!(operator.mesh().is_revoked(&van));
 }
 
 #[tokio::test(start_paused = true)]
