@@ -77,7 +77,8 @@ impl MeshFiles {
     /// # Errors
     /// [`MeshError::File`] if the list cannot be written.
     pub fn withdraw_open_tickets(&self, now: UnixMillis) -> Result<usize, MeshError> {
-        let withdrawn = InvitationStore::open(self).change(|all| all.withdraw_open(now));
+        let withdrawn =
+            InvitationStore::open(&self.tickets(), self.data_dir()).change(|all| all.withdraw_open(now));
         withdrawn.map_err(MeshError::file(&self.tickets()))
     }
 }

@@ -84,10 +84,6 @@ impl MeshFiles {
         self.directory.parent().unwrap_or(&self.directory)
     }
 
-    pub(super) fn last_ticket_use(&self) -> PathBuf {
-        self.directory.join("tickets.last-use")
-    }
-
     pub(crate) fn certificate(&self) -> PathBuf {
         self.directory.join("node.pem")
     }

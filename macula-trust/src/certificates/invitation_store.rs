@@ -11,7 +11,6 @@ use macula_transport::file::{JournaledFile, load_or_quarantine, replace_own};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::files::MeshFiles;
 use super::invitations::{FLEET_USES_MAX, Invitation, Invitations, Use};
 use super::invite::FleetTerms;
 use super::site_names::Decisions;
@@ -31,8 +30,8 @@ pub(super) struct InvitationStore {
 
 impl InvitationStore {
     /// Loads the file if it exists. If it is damaged, its tickets become invalid.
-    pub(super) fn open(files: &MeshFiles) -> Self {
-        let mut file = JournaledFile::new(files.tickets(), files.data_dir());
+    pub(super) fn open(path: &Path, data_dir: &Path) -> Self {
+        let mut file = JournaledFile::new(path, data_dir);
         let parse = |content: &[u8]| -> Result<Invitations, String> {
             let mut invitations = decode(content)?;
             for change in file.changes(content) {
@@ -44,7 +43,7 @@ impl InvitationStore {
         let is_loaded = loaded.is_some();
         let mut invitations = loaded.unwrap_or_default();
 
-        let last_use = files.last_ticket_use();
+        let last_use = path.with_extension("last-use");
         let has_lost_uses = LastUse::load(&last_use).is_some_and(|it| it.is_missing_from(&invitations));
         let has_changed = has_lost_uses && require_approvals(&mut invitations);
         if is_loaded
@@ -264,6 +263,11 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
+    use crate::MeshFiles;
+
+    fn open(files: &MeshFiles) -> InvitationStore {
+        InvitationStore::open(&files.tickets(), files.data_dir())
+    }
 
     fn invitation(n: u8, fleet: Option<FleetTerms>) -> Invitation {
         Invitation {
@@ -291,7 +295,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = MeshFiles::of(dir.path());
         fs::create_dir(files.directory()).unwrap();
-        (InvitationStore::open(&files), files, dir)
+        (open(&files), files, dir)
     }
 
     fn copy_of(files: &MeshFiles) -> (MeshFiles, TempDir) {
@@ -323,7 +327,7 @@ mod tests {
             let path = journal_of(&copy);
             content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
             for _ in 0..2 {
-                let terms = InvitationStore::open(&copy).current().all()[0].fleet.unwrap();
+                let terms = open(&copy).current().all()[0].fleet.unwrap();
                 assert_eq!((terms.needs_approval, path.exists()), (is_loss, false));
             }
         }
@@ -334,14 +338,14 @@ mod tests {
         let (store, files, dir) = empty_store();
         store.change(|all| all.tickets.push(invitation(1, None))).unwrap();
         store.change(|all| all.tickets[0].used.push(use_by(7))).unwrap();
-        assert_eq!(InvitationStore::open(&files).current(), store.current());
+        assert_eq!(open(&files).current(), store.current());
         let moved = dir.path().with_extension("moved");
         fs::rename(dir.path(), &moved).unwrap();
         assert!(store.change(|all| all.tickets.push(invitation(2, None))).is_err());
         fs::rename(&moved, dir.path()).unwrap();
         assert_eq!(store.current().all().len(), 1);
         fs::write(files.tickets(), "{}").unwrap();
-        assert!(InvitationStore::open(&files).current().all().is_empty());
+        assert!(open(&files).current().all().is_empty());
         assert_eq!(fs::read(files.directory().join("tickets.json.broken")).unwrap(), b"{}");
     }
 
@@ -351,7 +355,7 @@ mod tests {
         let rewrites = |act: &dyn Fn(&mut Invitations)| {
             let before = fs::read(files.tickets()).ok();
             store.change(act).unwrap();
-            assert_eq!(InvitationStore::open(&copy_of(&files).0).current(), store.current());
+            assert_eq!(open(&copy_of(&files).0).current(), store.current());
             fs::read(files.tickets()).ok() != before
         };
         assert!(rewrites(&|all| all.tickets = vec![invitation(1, None), large_fleet()]));

@@ -76,7 +76,7 @@ impl CertificateIssuer {
         metrics: MeshMetrics,
         events: Events,
     ) -> Self {
-        let invitations = InvitationStore::open(files);
+        let invitations = InvitationStore::open(&files.tickets(), files.data_dir());
         let authority = ArcSwapOption::empty();
         let former = ArcSwapOption::empty();
         let recovery = RecoveryPeriod::start(files, clock.now());

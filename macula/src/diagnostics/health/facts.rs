@@ -37,7 +37,7 @@ impl Node {
             .chain(self.durable_checks())
             .chain(self.gateway_checks())
             .chain(self.scope_check())
-            .chain(self.duplicate_name_check())
+            .chain(super::scope::duplicate_name_check(self))
             .chain(self.restore_check())
             .chain(super::clock::clock_check(core.durable.clock()))
             .chain(self.plugin_checks())

@@ -12,19 +12,6 @@ use crate::Node;
 use crate::diagnostics::display_name;
 
 impl Node {
-    pub(super) fn duplicate_name_check(&self) -> Option<HealthFinding> {
-        let (name, boards) = self.inner.certificates.running().ok()?.duplicate_names().pop_first()?;
-        let ids: Vec<_> = boards.iter().map(NodeId::short).collect();
-        Some(Finding::warning(
-            SCOPE,
-            format!(
-                "the boards {} have enrolled under the name `{name}`, and share its users, values and commands",
-                ids.join(" and ")
-            ),
-            "find the wrong one in `macula_ctl sites`, and run `macula_ctl sites retire --yes ID`",
-        ))
-    }
-
     pub(super) fn scope_check(&self) -> Option<HealthFinding> {
         let core = &self.inner.core;
         let own = core.scope.as_ref()?;
@@ -82,4 +69,17 @@ impl Node {
             format!("`{name}` has {nodes}, and the prefix `{}`", to_mqtt(own.scope.prefix().as_str())),
         ))
     }
+}
+
+pub(super) fn duplicate_name_check(node: &Node) -> Option<HealthFinding> {
+    let (name, boards) = node.inner.certificates.running().ok()?.duplicate_names().pop_first()?;
+    let ids: Vec<_> = boards.iter().map(NodeId::short).collect();
+    Some(Finding::warning(
+        SCOPE,
+        format!(
+            "the boards {} have enrolled under the name `{name}`, and share its users, values and commands",
+            ids.join(" and ")
+        ),
+        "find the wrong one in `macula_ctl sites`, and run `macula_ctl sites retire --yes ID`",
+    ))
 }
