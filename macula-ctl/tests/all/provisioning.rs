@@ -196,7 +196,7 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
         .map(|it| it.unwrap().file_name())
         .collect();
     left.sort();
-    assert_eq!(left, ["assignment.json", "lock", "users"]);
+    assert_eq!(left, ["assignment.json", "assignment.json.copy", "lock", "users"]);
     write(&user, &FILE.replace("users.sensor", "users.other"));
     succeeds(&user, "apply --wait 1s");
     let clone = board(&user, "van", "shop");

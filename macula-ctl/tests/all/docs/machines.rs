@@ -22,8 +22,9 @@ const DAILY_WORK: [&str; 5] = [
     "docs/how-to/operate-a-fleet.md",
 ];
 
+/// The new board comes before the restore, after which it would wait for two minutes.
 const NEW_MACHINES: [&str; 3] =
-    ["docs/how-to/back-up-the-server.md", "docs/how-to/add-a-server.md", "docs/how-to/replace-a-board.md"];
+    ["docs/how-to/replace-a-board.md", "docs/how-to/back-up-the-server.md", "docs/how-to/add-a-server.md"];
 
 const SERVER: &str = "server";
 const SITE: &str = "van";
