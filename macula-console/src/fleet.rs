@@ -105,8 +105,8 @@ pub(crate) async fn replace(request: Request, Path(name): Path<String>) -> Docum
             decide(&request, board, &mesh.scope_of(&board).unwrap_or(name), BoardDecision::Replace).await
         }
         _ => {
-            let hint =
-                "add the new one with `macula_ctl invite --scope`, and then run `macula_ctl sites retire`";
+            let hint = "if a replacement has failed, first run `macula_ctl sites retire` with its id. \
+                        Otherwise add the new board with `macula_ctl invite --scope`, and then retire the old one";
             Err(Failure::new(ErrorCode::Conflict, format!("the site `{name}` has several boards"))
                 .hint(Some(hint)))
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use macula::sites::{BacklogSize, Site, SiteHealth, SiteState};
-use macula::{Node, NodeId};
+use macula::{Error, Node, NodeId};
 use macula_http::headers::text;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -85,8 +85,14 @@ pub(crate) async fn retire(
 ) -> Document<api::SiteRetired> {
     let operator = request.node.operator();
     let id = resolve(&request.node, &site)?;
-    let retired = operator.retire_site(id, force).await?;
+    let outcome = operator.retire_site(id, force).await;
     request.shared.http_server.streams.recheck();
+    let retired = outcome.map_err(|error| match error {
+        Error::Durable(_) => Failure::from(error).hint(Some(
+            "the site is revoked, but a restart may undo that; repair or free the disk, and repeat the command with the site's id",
+        )),
+        error => error.into(),
+    })?;
     let subscriptions = retired.backlogs.into_iter().map(|backlog| api::RetiredSubscription {
         name: backlog.name,
         realm: backlog.realm.to_string(),

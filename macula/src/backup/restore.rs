@@ -93,6 +93,7 @@ impl BackupReader<'_> {
             is_confirmed: options.resumes_alone,
             users: service_files::users(&scratch),
             tokens: service_files::tokens(&scratch),
+            has_fleet_file: service_files::has_fleet_file(&scratch),
         };
         record.write(&scratch).map_err(BackupError::file(&scratch))?;
         let _ = fs::remove_file(scratch.join(STAMP_FILE));

@@ -24,6 +24,10 @@ pub(super) fn tokens(directory: &Path) -> Vec<String> {
     tokens.filter_map(|token| Some(token["name"].as_str()?.to_owned())).collect()
 }
 
+pub(super) fn has_fleet_file(directory: &Path) -> bool {
+    directory.join("fleet.json").exists()
+}
+
 /// Makes the paths of links files into the `former` data directory relative, so that they refer to the new one.
 pub(super) fn move_link_paths(directory: &Path, former: &Path) -> io::Result<()> {
     let files = fs::read_dir(directory)?.flatten().map(|entry| entry.path());

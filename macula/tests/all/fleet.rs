@@ -234,6 +234,7 @@ async fn revocation_is_on_disk_when_it_is_confirmed() {
 async fn restored_server_waits_for_the_holders_of_names_and_reports_a_duplicate() {
     for is_holder_online in [true, false] {
         let mut fleet = Fleet::start(0).await;
+        std::fs::write(fleet.data.path().join("server/fleet.json"), "{}").unwrap();
         let mut backup = Vec::new();
         fleet.server.operator().backup().await.unwrap().write_to(&mut backup).unwrap();
         let original = fleet.board(0, "barn").await;
@@ -250,6 +251,9 @@ async fn restored_server_waits_for_the_holders_of_names_and_reports_a_duplicate(
         fleet.server = server.start().await.unwrap();
 
         let refusal = async |n| fleet.board_builder(n, "barn").await.start().await.unwrap_err().to_string();
+        assert!(
+            format!("{:?}", fleet.server.operator().health_report().await).contains("backup's fleet file")
+        );
         assert!(refusal(1).await.contains("just restored"));
         sleep(2 * SETTLED).await;
         if is_holder_online {

@@ -43,6 +43,10 @@ impl Node {
                     &format!(". The backup had these {kind}, so repeat any later removal: {}", listed(names));
             }
         }
+        if record.has_fleet_file {
+            gap +=
+                ". The backup's fleet file may have users that were removed later, so apply the latest one";
+        }
         if let Some(wait) = restoration.clock_wait_reason() {
             return Some(Finding::warning(RESTORE, format!("{wait}. {gap}"), "synchronize the clock"));
         }

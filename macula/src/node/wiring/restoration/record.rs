@@ -40,6 +40,9 @@ pub(crate) struct RestoreRecord {
     /// Names of the access tokens in the backup.
     #[serde(default)]
     pub(crate) tokens: Vec<String>,
+    /// Whether the backup has a fleet file, with the users of the sites.
+    #[serde(default)]
+    pub(crate) has_fleet_file: bool,
 }
 
 impl RestoreRecord {
