@@ -20,7 +20,9 @@ pub(super) async fn send_reading(board: Rc<Host>, takes_commands: bool) -> Optio
     let exchange = async {
         let mut client = Connect::new("meter").persistent(SESSION_EXPIRY_SECS).to(stream).await;
         client.is_accepted().then_some(())?;
-        if takes_commands && !client.has_session() {
+        // The first connection may have ended between creating the session and subscribing.
+        let is_subscribed = client.has_session() && !board.readings.borrow().is_empty();
+        if takes_commands && !is_subscribed {
             client
                 .try_send(SUBSCRIBE, &[vec![0, 1], block(5, &[]), text("command/#"), vec![1]].concat())
                 .await
