@@ -39,7 +39,7 @@ const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a connection supersedes inherited wills. Covers the time in which a gateway's failure is detected.
 const SUPERSEDES_FOR: Duration = Duration::from_secs(120);
 
-/// Maximum number of registrations in one generation of [`Registrations`].
+/// Maximum number of registrations in one generation of [`Registrations`]. A named user's will takes two.
 const REGISTRATIONS_MAX: usize = 20_000;
 
 /// The wills that are being published.

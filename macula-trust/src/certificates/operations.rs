@@ -192,9 +192,9 @@ impl CertificateManager {
         self.issuer.holders_of(&self.issuer.invitations().current(), name)
     }
 
-    /// Returns the scopes that fleet tickets have given to several live nodes, none of which is being replaced, each with its nodes.
+    /// Returns the live boards that have enrolled under the same name, by name. Ignores boards that are marked for replacement.
     ///
-    /// An issuer gives a name out again if it was restored or cut off, and has not heard of the first node. Only issuers report that.
+    /// A restored or partitioned issuer may assign a name twice. The result is empty unless this node is an issuer.
     pub fn duplicate_names(&self) -> BTreeMap<String, Vec<NodeId>> {
         let mut boards = BTreeMap::<String, Vec<NodeId>>::new();
         if self.issuer.authority().is_none() {

@@ -452,7 +452,7 @@ impl Mesh {
         })
     }
 
-    /// Runs `work` that makes statements of the authority, and saves them. No peer may be online to return them after a crash.
+    /// Runs `work`, and persists the statements that it has signed. Otherwise a crash would lose them if no peer is online.
     fn announce<T, W>(&self, work: impl FnOnce(Arc<CertificateManager>) -> W) -> Answer<T>
     where
         T: Send + 'static,

@@ -144,12 +144,18 @@ async fn a_device_that_moves_to_the_other_gateway_during_an_outage_is_online_aft
     assert_eq!(retained(&server, "#").await, [ONLINE]);
 }
 
+/// The rule that a server needs to keep wills.
+const OPERATOR_RULE: &str = "[role.authority]\nadmin = 'operator'\n";
+
+/// Returns a policy that allows all topics, with additional `rules`.
+fn open_policy(rules: &str) -> Policy {
+    let all = "[everybody]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n";
+    Policy::parse("test", &format!("{all}{rules}")).unwrap()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_will_needs_the_rights_of_its_site_and_of_its_user() {
-    let policy = |rules: &str| {
-        let all = "[everybody]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n[role.authority]\nadmin = 'operator'\n";
-        Some(Policy::parse("test", &format!("{all}{rules}")).unwrap())
-    };
+    let policy = |rules: &str| Some(open_policy(&format!("{OPERATOR_RULE}{rules}")));
     let world = world();
     let server = will_server(&world).await;
     let lan = world.lan(1);
@@ -168,18 +174,14 @@ async fn a_will_needs_the_rights_of_its_site_and_of_its_user() {
 
 #[tokio::test(start_paused = true)]
 async fn a_policy_that_arrives_after_the_server_does_not_delay_the_wills() {
-    let policy = |rules: &str| {
-        let all = "[everybody]\npublish = ['#']\nsubscribe = ['#']\ndurable = ['#']\n";
-        Some(Policy::parse("test", &format!("{all}{rules}")).unwrap())
-    };
     let world = world();
     let server = will_server(&world).await;
     let mut host = subscriber(&server, clean("host"), "#").await;
     let lan = world.lan(1);
     let van = start(world.scoped(&lan, "van").ticket(&ticket(&server, &lan).await)).await;
-    van.node().operator().set_policy(policy(""));
+    van.node().operator().set_policy(Some(open_policy("")));
     let _device = mortal(&van, "z/gone").await;
-    van.node().operator().set_policy(policy("[role.authority]\nadmin = 'operator'"));
+    van.node().operator().set_policy(Some(open_policy(OPERATOR_RULE)));
     sleep(8 * SECOND).await;
     set_uplink(&lan, false).await;
     assert_eq!(received(&mut host).await, ["sites/van/z/gone bye"]);
