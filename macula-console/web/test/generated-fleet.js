@@ -1,6 +1,7 @@
 // The API answers of a server with many scoped sites, for `serveLarge`.
 
 import { levelsOf, matches } from '../lib/patterns.js';
+import { devices } from './large.js';
 import { fleet, id } from './networks.js';
 
 const KINDS = ['home', 'van', 'shop', 'barn'];
@@ -37,12 +38,6 @@ function site(at, now) {
   };
 }
 
-/** @param {number} at @param {number} now */
-const device = (at, now) => ({
-  last_message_ms: now - at * 40_000,
-  client: { node: id(2), client: `plug-${at}`, user: 'sensor', protocol: 'mqtt', connection: at, from: `192.168.1.${10 + at}`, since_ms: now - 3e7, received: 900 + at, refused: at === 11 ? 17 : 0 },
-});
-
 /** Returns a page of a log in which each site has a reading every five minutes. @param {ReturnType<typeof site>[]} sites @param {URLSearchParams} query @param {number} now */
 function history(sites, query, now) {
   const pattern = query.get('pattern') ?? '';
@@ -73,14 +68,14 @@ export function generatedFleet(size) {
   /** @type {(minutesAgo: number, event: string, fields: object) => [string, object]} */
   const event = (minutesAgo, event, fields) => [event, { number: 1000 - minutesAgo, at_ms: now - minutesAgo * MINUTE_MS, level: 'info', layer: 'node', event, text: event, fields }];
   const messages = { kind: 'counter', step_ms: 10_000, end_ms: now, lines: [{ labels: '', values: Array.from({ length: 90 }, (_, at) => size + ((at * at) % 7)) }] };
-  /** @type {[RegExp, (query: URLSearchParams) => unknown][]} */
+  /** @type {import('./large.js').Routes} */
   const routes = [
     [/^\/v1\/sites$/, () => sites],
     [/^\/v1\/fleet\/boards$/, () => []],
     [/^\/v1\/fleet\/sites\//, () => ({ version: 1, settings: SETTINGS, users: ['sensor'] })],
     [/^\/v1\/durable$/, () => [{ name: '_capture.readings', realm: 'default', patterns: ['sites.#'] }]],
     [/^\/v1\/logs\/history$/, (query) => history(sites, query, now)],
-    [/devices$/, () => Array.from({ length: DEVICES }, (_, at) => device(at, now))],
+    [/devices$/, () => devices(DEVICES, now)],
     [/remote.*health$/, () => ({ checks: [LOCKED_OUT] })],
     [/remote.*events$/, () => event(2, 'client_refused', { user: '"sensor"', client: '"freezer"', from: '192.168.1.31', reason: 'wrong password' })[1]],
     [/remote.*status$/, () => ({ doors: [{ key: 'gateway.mqtt', addr: '0.0.0.0:1883' }] })],

@@ -6,12 +6,16 @@ import { fleet, id } from './networks.js';
 
 /** @typedef {import('../types.d.ts').Member} Member */
 /** @typedef {Record<string, (members: Member[]) => [string, any][]>} Views the initial rows of each view */
+/** @typedef {[RegExp, (query: URLSearchParams) => unknown][]} Routes answers by path */
 
 export const MEMBERS = 1_000;
 export const TOPICS = 10_000;
 
 /** Number of topics that change each second. */
 export const CHANGING = 2_000;
+
+/** Number of clients of each site. */
+const CLIENTS = 3;
 
 /** Maximum number of rows per event, matching the node. */
 const PART_MAX = 500;
@@ -28,8 +32,14 @@ function topic(number, messages) {
   };
 }
 
+/** Returns a site's devices. The twelfth has refused messages. @param {number} length @param {number} now */
+export const devices = (length, now) => Array.from({ length }, (_, at) => ({
+  last_message_ms: now - at * 40_000,
+  client: { node: id(2), client: `plug-${at}`, user: 'sensor', protocol: 'mqtt', connection: at, from: `192.168.1.${10 + at}`, since_ms: now - 3e7, received: 900 + at, refused: at === 11 ? 17 : 0 },
+}));
+
 /**
- * Returns a member as a site with three clients. The eighth has lost messages.
+ * Returns a member as a site. The eighth has lost messages.
  * @param {Member} member
  * @param {number} at
  */
@@ -39,7 +49,7 @@ function site({ id, name, is_self, state, tags, path, via }, at) {
     id, name, is_self, tags, path, via, state: state === 'dead' ? 'missing' : state, last_seen_ms: Date.now() - at * 900_000, version: '0.3.0',
     backlog: { messages: state === 'dead' ? at * 11 : 0, bytes: 0 }, outbox: { messages: is_self ? 14_443 : 0, bytes: 0 },
     health: isLossy ? 'degraded' : 'healthy', failed_checks: isLossy ? ['durable'] : [], failing_plugins: [], reported_ms: Date.now(),
-    clients: 3, lost_messages: isLossy ? 42 : 0, disk_free_bytes: 9e9 + at * 1e8,
+    clients: CLIENTS, lost_messages: isLossy ? 42 : 0, disk_free_bytes: 9e9 + at * 1e8,
   };
 }
 
@@ -50,6 +60,12 @@ const VIEWS = {
   sites: (members) => members.map((member, at) => [member.id, site(member, at)]),
   topics: () => [['', { messages: TOPICS, lost: 0, forgotten: 0, retained_omitted: 0, retained_failed: 0 }], ...changed(0)],
 };
+
+/**
+ * Answers about the generated members, which the real node does not know.
+ * @type {Routes}
+ */
+const ROUTES = [[/^\/v1\/sites\/\w+\/devices$/, () => devices(CLIENTS, Date.now())]];
 
 /**
  * Returns the topics that receive a message in the given second. In second 0, all of them do.
@@ -92,7 +108,7 @@ function live(views, members, response, overrides) {
  * Starts a proxy for a node's console that substitutes the generated tables, and returns its address.
  * @param {import('./mesh.js').Node} node
  * @param {Member[]} [members]
- * @param {{views?: Views, routes?: [RegExp, (query: URLSearchParams) => unknown][]}} [overrides] other tables, and answers by path
+ * @param {{views?: Views, routes?: Routes}} [overrides] other tables and answers
  */
 export async function serveLarge(node, members = fleet(MEMBERS), { views = {}, routes = [] } = {}) {
   /** @type {Set<(members: Member[]) => void>} */
@@ -105,7 +121,7 @@ export async function serveLarge(node, members = fleet(MEMBERS), { views = {}, r
       response.on('close', () => streams.delete(stream));
       return;
     }
-    const route = routes.find(([path]) => path.test(url.pathname));
+    const route = [...routes, ...ROUTES].find(([path]) => path.test(url.pathname));
     if (route) {
       response.writeHead(200, { 'content-type': 'application/json' }).end(`${JSON.stringify(route[1](url.searchParams))}\n`);
       return;

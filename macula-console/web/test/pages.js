@@ -505,6 +505,7 @@ test('the map shows sites, relays and each kind of path', async (context) => {
   await show(tab, 'members?q=relayed', 'via cloud-1');
   await tab.getByRole('link', { name: 'van' }).click();
   await tab.getByText('203.0.113.77').waitFor();
+  await tab.getByText('3 devices connected').waitFor();
   assert.deepEqual(faults, []);
 });
 
