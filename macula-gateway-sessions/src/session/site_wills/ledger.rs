@@ -92,6 +92,8 @@ pub(super) enum Task {
     Report(Vec<String>),
     /// Gives the gateway the wills of the board that it replaces.
     HandOver(Vec<ExportedWill>),
+    /// Gives the gateway the retained wills that the server has published for the board that it replaces.
+    PassInherited(Vec<ExportedWill>),
 }
 
 /// The outcome of [`WillLedger::review`].
@@ -214,9 +216,7 @@ impl WillLedger {
         let Some(gateway) = site.gateways.iter_mut().find(|it| it.id == job.gateway) else { return };
         match &job.task {
             // The board keeps refusing if it no longer exports those topics.
-            Task::HandOver(_) if !gateway.inherited.is_empty() && (has_succeeded || delay == BACKOFF.max) => {
-                gateway.inherited.clear();
-            }
+            Task::PassInherited(_) if has_succeeded || delay == BACKOFF.max => gateway.inherited.clear(),
             Task::HandOver(_) if has_succeeded => site.forget(&|it| it.retired_at.is_some()),
             Task::Publish(wills) if has_succeeded => gateway.due.retain(|it| !contains(wills, it.key)),
             Task::Report(topics) if has_succeeded => {
@@ -436,7 +436,7 @@ impl SiteWills {
             let task = match &gateway.unreported {
                 Some(topics) => Task::Report(topics.clone()),
                 None if gateway.inherited.is_empty() => return None,
-                None => Task::HandOver(gateway.inherited.clone()),
+                None => Task::PassInherited(gateway.inherited.clone()),
             };
             Some(Job { site: self.key, gateway: gateway.id, task })
         })

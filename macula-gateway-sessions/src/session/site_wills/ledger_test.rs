@@ -37,7 +37,9 @@ impl Fixture {
                 Task::Publish(wills) => {
                     wills.iter().fold("publish ".to_owned(), |text, it| text + &it.will.topic)
                 }
-                Task::HandOver(wills) => format!("hand {} to {}", wills.len(), job.gateway.as_bytes()[0]),
+                Task::HandOver(wills) | Task::PassInherited(wills) => {
+                    format!("hand {} to {}", wills.len(), job.gateway.as_bytes()[0])
+                }
                 Task::Report(topics) => {
                     format!("report [{}] to {}", topics.concat(), job.gateway.as_bytes()[0])
                 }

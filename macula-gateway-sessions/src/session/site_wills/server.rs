@@ -169,7 +169,7 @@ impl WillServer {
                 !join_all(publishing).await.contains(&false)
             }
             Task::Report(topics) => self.report(job.gateway, topics).await,
-            Task::HandOver(wills) => {
+            Task::HandOver(wills) | Task::PassInherited(wills) => {
                 let request = serde_json::to_vec(&ServerRequest::Inherit { inherited: wills.clone() });
                 call(self.host.node(), job.gateway, request.unwrap_or_default()).await.is_some()
             }
