@@ -33,6 +33,9 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
+    /// The users that may have come from the file before an earlier record was damaged.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unknown_users: Vec<String>,
     /// The reason why the settings could not be changed.
     refusal: Option<String>,
 }
@@ -81,15 +84,28 @@ pub(crate) async fn apply(
 impl Record {
     /// Reads the record. A card that was reset has kept only its users.
     fn load(node: &Node) -> Self {
-        let record: Self = files::load(node, FILE);
+        let record = files::load(node, FILE).unwrap_or_else(|| Self {
+            unknown_users: present_users(node).unwrap_or_default(),
+            ..Self::default()
+        });
         let node = node.node_id().to_string();
-        if record.node == node { record } else { Self { node, users: record.users, ..Self::default() } }
+        if record.node == node {
+            return record;
+        }
+        Self { node, users: record.users, unknown_users: record.unknown_users, ..Self::default() }
     }
 
-    /// Returns a user of the file that the gateway lacks.
-    fn missing_user(&self, node: &Node) -> Option<&String> {
-        let present = node.operator().gateway()?.users().ok()?;
-        self.users.iter().find(|user| !present.contains(user))
+    /// Describes a difference between the gateway's users and those of the file.
+    fn problem_with_users(&self, node: &Node) -> Option<String> {
+        let present = present_users(node)?;
+        if let Some(user) = self.users.iter().find(|user| !present.contains(user)) {
+            return Some(format!("the user `{user}` was removed at the site"));
+        }
+        let user = self.unknown_users.iter().find(|user| present.contains(user))?;
+        Some(format!(
+            "its {FILE} was damaged, and its user `{user}` is not in the file; \
+             remove that user and apply the file again, or keep it with `fleet apply --retry`"
+        ))
     }
 
     /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
@@ -101,6 +117,8 @@ impl Record {
     ) -> Vec<(String, String)> {
         self.version = assignment.version;
         self.digest.clear();
+        let is_retry = self.attempt.is_some_and(|attempt| attempt != assignment.attempt);
+        self.unknown_users.retain(|user| !is_retry && !assignment.users.contains_key(user));
         if has_new_settings {
             self.attempt = None;
             self.removed_keys
@@ -150,10 +168,8 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => match self.missing_user(node) {
-                Some(user) => {
-                    (SettingsState::Refused, Some(format!("the user `{user}` was removed at the site")))
-                }
+            (None, _) if !is_pending => match self.problem_with_users(node) {
+                Some(problem) => (SettingsState::Refused, Some(problem)),
                 None => (SettingsState::Current, None),
             },
             (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
@@ -171,6 +187,10 @@ impl Record {
             has_retained_values: operator.has_scope_values(),
         }
     }
+}
+
+fn present_users(node: &Node) -> Option<Vec<String>> {
+    node.operator().gateway()?.users().ok()
 }
 
 fn is_saved(node: &Node, key: &str) -> bool {

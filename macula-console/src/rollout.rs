@@ -79,7 +79,7 @@ impl Assignment {
 impl Rollout {
     pub(crate) fn open(node: &Node) -> Arc<Self> {
         let mut desired = DesiredState::default();
-        let fleet: Fleet = files::load(node, FLEET_FILE);
+        let fleet: Fleet = files::load(node, FLEET_FILE).unwrap_or_default();
         match FleetFile::parse(FLEET_FILE, &fleet.text) {
             Ok(file) => desired = DesiredState { fleet, file, ..desired },
             Err(error) => {
@@ -130,7 +130,10 @@ impl Rollout {
     pub(crate) fn state_of(&self, node: &Node, id: NodeId) -> Option<(SettingsState, Option<String>)> {
         let desired = self.desired.lock();
         if desired.fleet.version == 0 {
-            return None;
+            // This node keeps reports only while it has a file.
+            let problem = "it has a version of the file that this server has lost; apply the file again";
+            let has_reported = desired.sites.sites.get(&id).is_some_and(|site| site.reported.version != 0);
+            return has_reported.then(|| (SettingsState::Refused, Some(problem.into())));
         }
         match desired.sites.sites.get(&id).or(desired.servers.sites.get(&id)) {
             Some(site) => Some(site.state()),

@@ -1,19 +1,29 @@
-//! JSON files in the node's data directory. Each has a copy, since losing one could keep a removed user.
+//! JSON files in the node's data directory. Each has a checksum and a copy, since damage could keep a removed user.
 
+use data_encoding::HEXLOWER;
 use macula::Node;
 use macula::data_dir::MirroredFile;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+use sha2::{Digest as _, Sha256};
 
 use crate::api::ErrorCode;
 use crate::failure::Failure;
 
-/// Returns the content of a file, or the default if both it and its copy are missing or damaged.
-pub(crate) fn load<T: DeserializeOwned + Default>(node: &Node, name: &str) -> T {
-    let Some(directory) = node.operator().data_dir() else { return T::default() };
-    let parse = |content: &[u8]| serde_json::from_slice(content).map_err(|error| error.to_string());
+/// The format of a file. An earlier format is the bare content.
+#[derive(Serialize, Deserialize)]
+struct Checksummed<'a> {
+    sha256: &'a str,
+    #[serde(borrow)]
+    content: &'a RawValue,
+}
+
+/// Returns the content of a file, which is the default if it was never saved. Returns `None` if both it and its copy are damaged.
+pub(crate) fn load<T: DeserializeOwned + Default>(node: &Node, name: &str) -> Option<T> {
+    let Some(directory) = node.operator().data_dir() else { return Some(T::default()) };
     let loaded = MirroredFile::new(directory.join(name)).load(parse);
-    loaded.inspect_err(|cause| tracing::warn!(cause, "cannot use {name}")).ok().flatten().unwrap_or_default()
+    loaded.inspect_err(|cause| tracing::warn!(cause, "cannot use {name}")).map(Option::unwrap_or_default).ok()
 }
 
 pub(crate) fn save(node: &Node, name: &str, content: &impl Serialize) -> Result<(), Failure> {
@@ -21,23 +31,58 @@ pub(crate) fn save(node: &Node, name: &str, content: &impl Serialize) -> Result<
         Failure::new(ErrorCode::Conflict, format!("cannot save {name}: {}", cause.to_string()))
     };
     let directory = node.operator().data_dir().ok_or_else(|| failed(&"the node has no data directory"))?;
-    let content = serde_json::to_vec(content).map_err(|error| failed(&error))?;
-    MirroredFile::new(directory.join(name)).write(&content).map_err(|error| failed(&error))
+    let content = to_raw_value(content).map_err(|error| failed(&error))?;
+    let file = Checksummed { sha256: &checksum(&content), content: &content };
+    let file = serde_json::to_vec(&file).map_err(|error| failed(&error))?;
+    MirroredFile::new(directory.join(name)).write(&file).map_err(|error| failed(&error))
+}
+
+fn parse<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
+    let content = match serde_json::from_slice(file) {
+        Ok(Checksummed { sha256, content }) if sha256 == checksum(content) => content.get().as_bytes(),
+        Ok(_) => return Err("its checksum does not match".into()),
+        Err(_) => file,
+    };
+    serde_json::from_slice(content).map_err(|error| error.to_string())
+}
+
+fn checksum(content: &RawValue) -> String {
+    HEXLOWER.encode(&Sha256::digest(content.get()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::api::Fleet;
 
     #[tokio::test]
-    async fn a_damaged_or_missing_file_is_read_from_its_copy() {
+    async fn any_damage_is_repaired_from_the_copy() {
         let directory = tempfile::tempdir().unwrap();
         let node = Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).start().await.unwrap();
-        let path = directory.path().join("users.json");
-        assert!(save(&node, "users.json", &["anna"]).is_ok());
-        std::fs::write(&path, "[").unwrap();
-        assert_eq!(load::<Vec<String>>(&node, "users.json"), ["anna"]);
-        std::fs::remove_file(&path).unwrap();
-        assert_eq!(load::<Vec<String>>(&node, "users.json"), ["anna"]);
+        let path = directory.path().join("fleet.json");
+        let loaded = || load::<Fleet>(&node, "fleet.json").map(|fleet| (fleet.text, fleet.version));
+        assert_eq!(loaded(), Some((String::new(), 0)));
+
+        fs::write(&path, r#"{"text":"users.anna","version":7}"#).unwrap();
+        let expected = Some(("users.anna".to_owned(), 7));
+        assert_eq!(loaded(), expected, "the format without a checksum");
+
+        assert!(save(&node, "fleet.json", &load::<Fleet>(&node, "fleet.json")).is_ok());
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[at] ^= 1;
+            assert!(parse::<Fleet>(&flipped).is_err() && parse::<Fleet>(&intact[..at]).is_err(), "byte {at}");
+        }
+        fs::write(&path, String::from_utf8(intact).unwrap().replace("anna", "anne")).unwrap();
+        assert_eq!(loaded(), expected);
+        fs::remove_file(&path).unwrap();
+        assert_eq!(loaded(), expected);
+
+        fs::write(&path, "").unwrap();
+        fs::write(path.with_extension("json.copy"), "").unwrap();
+        assert_eq!(loaded(), None);
     }
 }

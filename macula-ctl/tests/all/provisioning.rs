@@ -206,3 +206,50 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
     wait_for_settings(&user, &[("current", 1)]);
     assert!(sensor(&user, "van", "old").is_none());
 }
+
+#[test]
+fn a_removed_user_never_stays_unnoticed_after_damage_to_the_records() {
+    let user = User::new();
+    let server = server(&user, "init");
+    let mut van = board(&user, "van", "van");
+    let with_users = |names: &[&str]| {
+        write(&user, &names.iter().fold(FILE.to_owned(), |file, name| format!("{file}users.{name} = 'x'\n")));
+        succeeds(&user, "apply --wait 1s");
+    };
+    let users = || user.json(&["--node", "van", "user", "list"]).to_string();
+    let data_dir = |node| user.home().join(".local/state/macula").join(node);
+    let problem = || user.json(&["sites", "--cached", "--name", "van"])[0]["settings_problem"].to_string();
+    with_users(&["anna", "bert"]);
+    wait_for_settings(&user, &[("current", 1)]);
+    let record = data_dir("van").join("assignment.json");
+
+    stop(&user, "van", van);
+    fs::write(&record, fs::read_to_string(&record).unwrap().replace("anna", "anne")).unwrap();
+    with_users(&["bert"]);
+    van = board(&user, "van", "van");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert!(!users().contains("anna") && users().contains("bert"));
+
+    stop(&user, "van", van);
+    for path in [record.with_extension("json.copy"), record] {
+        fs::write(path, "").unwrap();
+    }
+    with_users(&[]);
+    let _van = board(&user, "van", "van");
+    wait_for_settings(&user, &[("refused", 1)]);
+    assert!(problem().contains("`bert` is not in the file"), "{}", problem());
+    succeeds(&user, "apply --retry");
+    assert!(users().contains("bert"));
+
+    let file = data_dir("node").join("fleet.json");
+    let address = server.addr();
+    stop(&user, "node", server);
+    for path in [file.with_extension("json.copy"), file] {
+        fs::remove_file(path).unwrap();
+    }
+    let _server =
+        user.launch("node", &["start", "--name", "node", "--listen", &address, "-o", "ndjson"], &[]);
+    assert!(problem().contains("this server has lost"), "{}", problem());
+    succeeds(&user, "apply");
+    wait_for_settings(&user, &[("current", 1)]);
+}
