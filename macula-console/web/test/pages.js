@@ -611,6 +611,10 @@ test('an operator invites a node and revokes it', async (context) => {
   for (const text of ['direct', 'sensor', /\d d left/, (await shed.get('/v1/status')).version]) await row.getByText(text).waitFor();
   await checkAccessibility(tab, 'members-closed');
   await row.getByRole('link', { name: 'shed' }).click();
+  await tab.getByText('connected as of').waitFor();
+  await tab.getByRole('button', { name: 'Refresh' }).waitFor();
+  // The invalid role was rejected with a client error.
+  assert.deepEqual(faults.splice(0).filter((fault) => !/status of 4.*\/v1\/mesh\/tickets/.test(fault)), []);
   await tab.getByRole('button', { name: 'Revoke' }).click();
   await checkAccessibility(tab, 'revoke');
   // The focus starts on the button that closes the dialog.
@@ -622,8 +626,8 @@ test('an operator invites a node and revokes it', async (context) => {
   await tab.locator('.facts').getByText('revoked').waitFor();
   assert.deepEqual((await server.get('/v1/mesh')).revoked, [shed.id]);
   assert.equal(await tab.getByRole('button', { name: 'Revoke' }).count(), 0);
-  // The invalid role was rejected with a client error.
-  assert.deepEqual(faults.filter((fault) => !/status of 4.*\/v1\/mesh\/tickets/.test(fault)), []);
+  // The page asks the site again when its health changes, and the revocation may cut off that request.
+  assert.deepEqual(faults.filter((fault) => !(fault.includes('status of 502') && fault.includes(shed.id))), []);
   await close();
 });
 
