@@ -104,11 +104,18 @@ pub(crate) async fn replace(request: Request, Path(name): Path<String>) -> Docum
         [board] => {
             decide(&request, board, &mesh.scope_of(&board).unwrap_or(name), BoardDecision::Replace).await
         }
-        _ => {
-            let hint = "if a replacement has failed, first run `macula_ctl sites retire` with its id. \
-                        Otherwise add the new board with `macula_ctl invite --scope`, and then retire the old one";
+        ref boards => {
+            let marked = mesh.replaced_boards();
+            let is_successor = |board: &&NodeId| marked.iter().all(|(old, _)| old != *board);
+            let hint = match boards.iter().filter(is_successor).collect::<Vec<_>>()[..] {
+                [new] => format!(
+                    "if the new board has failed too, run `macula_ctl sites retire {}` and repeat this command",
+                    new.short()
+                ),
+                _ => "add the new board with `macula_ctl invite --scope`, and then retire the old one".into(),
+            };
             Err(Failure::new(ErrorCode::Conflict, format!("the site `{name}` has several boards"))
-                .hint(Some(hint)))
+                .hint(Some(&hint)))
         }
     }
 }
