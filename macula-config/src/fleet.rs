@@ -78,6 +78,11 @@ struct Section {
 /// Returns the hashes of a user's passwords, given the hashes that the user has so far, or the reason why the user is invalid.
 pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<String>, String>;
 
+/// Returns whether a fleet file may not set a key that a site can save itself.
+pub fn is_site_only(key: &str) -> bool {
+    SITE_KEYS.contains(&key)
+}
+
 /// Returns whether a password is given as its hash.
 pub fn is_hash(password: &str) -> bool {
     HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
@@ -282,7 +287,7 @@ impl Parser {
                 self.errors.push(ConfigError::Unknown { key, origin, hint });
             }
             Err(error) => self.errors.push(error),
-            Ok(_) if SITE_KEYS.contains(&key) || self.defaults.check_savable(key).is_err() => {
+            Ok(_) if is_site_only(key) || self.defaults.check_savable(key).is_err() => {
                 self.fault(item, &format!("`{key}` can only be set at the site itself"));
             }
             Ok(entry) => match (entry.key.kind, &entry.value, &written) {

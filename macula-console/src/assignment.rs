@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use macula::Node;
+use macula::config::fleet::is_site_only;
 use macula::config::{ConfigEdit, Origin};
 use macula::data_dir::upgrade;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,9 @@ struct Record {
     /// The users that may have come from the file before an earlier record was damaged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unknown_users: Vec<String>,
+    /// The saved keys of which the same is true.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unknown_keys: Vec<String>,
     /// The reason why the settings could not be changed.
     refusal: Option<String>,
 }
@@ -84,10 +88,7 @@ pub(crate) async fn apply(
 impl Record {
     /// Reads the record. A card that was reset has kept only its users.
     fn load(node: &Node) -> Self {
-        let record = files::load(node, FILE).unwrap_or_else(|| Self {
-            unknown_users: present_users(node).unwrap_or_default(),
-            ..Self::default()
-        });
+        let record = files::load(node, FILE).unwrap_or_else(|| Self::after_damage(node));
         let node = node.node_id().to_string();
         if record.node == node {
             return record;
@@ -95,17 +96,37 @@ impl Record {
         Self { node, users: record.users, unknown_users: record.unknown_users, ..Self::default() }
     }
 
-    /// Describes a difference between the gateway's users and those of the file.
-    fn problem_with_users(&self, node: &Node) -> Option<String> {
-        let present = present_users(node)?;
-        if let Some(user) = self.users.iter().find(|user| !present.contains(user)) {
+    /// Returns a record in which all users and saved values may have come from the file.
+    fn after_damage(node: &Node) -> Self {
+        let keys = node.operator().config_entries().into_iter().map(|entry| entry.key.name);
+        Self {
+            node: node.node_id().to_string(),
+            unknown_users: present_users(node).unwrap_or_default(),
+            unknown_keys: keys
+                .filter(|key| !is_site_only(key) && is_saved(node, key))
+                .map(str::to_owned)
+                .collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Describes a user of the file that the gateway lacks, or the users and keys that the file may no longer have.
+    fn discrepancy(&self, node: &Node) -> Option<String> {
+        let is_missing = missing_users(node);
+        if let Some(user) = self.users.iter().find(|user| is_missing(user)) {
             return Some(format!("the user `{user}` was removed at the site"));
         }
-        let user = self.unknown_users.iter().find(|user| present.contains(user))?;
-        Some(format!(
-            "its {FILE} was damaged, and its user `{user}` is not in the file; \
-             remove that user and apply the file again, or keep it with `fleet apply --retry`"
-        ))
+        let users =
+            self.unknown_users.iter().filter(|user| !is_missing(user)).map(|user| format!("user `{user}`"));
+        let keys =
+            self.unknown_keys.iter().filter(|key| is_saved(node, key)).map(|key| format!("key `{key}`"));
+        let unknown: Vec<String> = users.chain(keys).collect();
+        (!unknown.is_empty()).then(|| {
+            format!(
+                "its {FILE} was damaged; remove these at the site or add them to the file, and apply it again: {}",
+                unknown.join(", ")
+            )
+        })
     }
 
     /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
@@ -117,8 +138,9 @@ impl Record {
     ) -> Vec<(String, String)> {
         self.version = assignment.version;
         self.digest.clear();
-        let is_retry = self.attempt.is_some_and(|attempt| attempt != assignment.attempt);
-        self.unknown_users.retain(|user| !is_retry && !assignment.users.contains_key(user));
+        let is_missing = missing_users(node);
+        self.unknown_users.retain(|user| !assignment.users.contains_key(user) && !is_missing(user));
+        self.unknown_keys.retain(|key| !assignment.settings.contains_key(key) && is_saved(node, key));
         if has_new_settings {
             self.attempt = None;
             self.removed_keys
@@ -168,7 +190,7 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => match self.problem_with_users(node) {
+            (None, _) if !is_pending => match self.discrepancy(node) {
                 Some(problem) => (SettingsState::Refused, Some(problem)),
                 None => (SettingsState::Current, None),
             },
@@ -191,6 +213,12 @@ impl Record {
 
 fn present_users(node: &Node) -> Option<Vec<String>> {
     node.operator().gateway()?.users().ok()
+}
+
+/// Returns a test of whether the gateway is known to lack a user.
+fn missing_users(node: &Node) -> impl Fn(&String) -> bool {
+    let present = present_users(node);
+    move |user| present.as_ref().is_some_and(|present| !present.contains(user))
 }
 
 fn is_saved(node: &Node, key: &str) -> bool {

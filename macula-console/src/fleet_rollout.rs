@@ -67,7 +67,7 @@ pub struct SiteRollout {
     pub name: String,
     /// Whether the part is in force.
     pub state: SettingsState,
-    /// The reason for a refusal or a rollback.
+    /// The reason for a refusal or a rollback, or why the site cannot get its part.
     pub problem: Option<String>,
 }
 

@@ -54,6 +54,8 @@ pub(crate) struct Rollout {
 struct DesiredState {
     fleet: Fleet,
     file: FleetFile,
+    /// Whether the data directory shows that a file was applied before this start.
+    has_had_file: bool,
     sites: Plan,
     servers: Plan,
     /// `None` if the node has no data directory.
@@ -79,7 +81,9 @@ impl Assignment {
 impl Rollout {
     pub(crate) fn open(node: &Node) -> Arc<Self> {
         let mut desired = DesiredState::default();
-        let fleet: Fleet = files::load(node, FLEET_FILE).unwrap_or_default();
+        let loaded: Option<Fleet> = files::load(node, FLEET_FILE);
+        let is_damaged = loaded.is_none();
+        let fleet = loaded.unwrap_or_default();
         match FleetFile::parse(FLEET_FILE, &fleet.text) {
             Ok(file) => desired = DesiredState { fleet, file, ..desired },
             Err(error) => {
@@ -91,6 +95,8 @@ impl Rollout {
         for (id, reported) in desired.saved_reports.iter().flat_map(SavedReports::reports) {
             desired.sites.sites.entry(*id).or_default().reported = reported.clone();
         }
+        // A node keeps reports only while it has a file.
+        desired.has_had_file = is_damaged || !desired.sites.sites.is_empty();
         Arc::new(Self { node: node.downgrade(), desired: desired.into(), has_work: Notify::new() })
     }
 
@@ -126,14 +132,13 @@ impl Rollout {
         Ok(Some(desired.fleet.version))
     }
 
-    /// Returns a node's state with the reason for a failure, or `None` if no file applies to it.
+    /// Returns a node's state with any problem, or `None` if no file applies to it.
     pub(crate) fn state_of(&self, node: &Node, id: NodeId) -> Option<(SettingsState, Option<String>)> {
         let desired = self.desired.lock();
         if desired.fleet.version == 0 {
-            // This node keeps reports only while it has a file.
-            let problem = "it has a version of the file that this server has lost; apply the file again";
-            let has_reported = desired.sites.sites.get(&id).is_some_and(|site| site.reported.version != 0);
-            return has_reported.then(|| (SettingsState::Refused, Some(problem.into())));
+            let problem = "the server has lost its fleet file; apply it again";
+            let is_waiting = desired.has_had_file && scope_of(node, &id).is_some();
+            return is_waiting.then(|| (SettingsState::Pending, Some(problem.into())));
         }
         match desired.sites.sites.get(&id).or(desired.servers.sites.get(&id)) {
             Some(site) => Some(site.state()),

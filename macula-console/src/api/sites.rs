@@ -61,7 +61,7 @@ pub struct Site {
     pub scope: Option<String>,
     /// Whether the site's part of the fleet file is in force. Absent unless this node has one.
     pub settings: Option<super::SettingsState>,
-    /// The reason why the site has refused or rolled back its part.
+    /// The reason why the site has refused or rolled back its part, or cannot get it.
     pub settings_problem: Option<String>,
     /// Whether an operator has allowed a new board to take this one's place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use crate::api::ErrorCode;
 use crate::failure::Failure;
 
-/// The format of a file. An earlier format is the bare content.
+/// The format of a file. One that has only the content is converted when it is loaded.
 #[derive(Serialize, Deserialize)]
 struct Checksummed<'a> {
     sha256: &'a str,
@@ -19,11 +19,21 @@ struct Checksummed<'a> {
     content: &'a RawValue,
 }
 
+struct Parsed<T> {
+    content: T,
+    has_checksum: bool,
+}
+
 /// Returns the content of a file, which is the default if it was never saved. Returns `None` if both it and its copy are damaged.
-pub(crate) fn load<T: DeserializeOwned + Default>(node: &Node, name: &str) -> Option<T> {
+pub(crate) fn load<T: Serialize + DeserializeOwned + Default>(node: &Node, name: &str) -> Option<T> {
     let Some(directory) = node.operator().data_dir() else { return Some(T::default()) };
     let loaded = MirroredFile::new(directory.join(name)).load(parse);
-    loaded.inspect_err(|cause| tracing::warn!(cause, "cannot use {name}")).map(Option::unwrap_or_default).ok()
+    let loaded = loaded.inspect_err(|cause| tracing::warn!(cause, "cannot use {name}")).ok()?;
+    let Some(Parsed { content, has_checksum }) = loaded else { return Some(T::default()) };
+    if !has_checksum && let Err(failure) = save(node, name, &content) {
+        tracing::warn!("{}", failure.into_info().message);
+    }
+    Some(content)
 }
 
 pub(crate) fn save(node: &Node, name: &str, content: &impl Serialize) -> Result<(), Failure> {
@@ -37,13 +47,16 @@ pub(crate) fn save(node: &Node, name: &str, content: &impl Serialize) -> Result<
     MirroredFile::new(directory.join(name)).write(&file).map_err(|error| failed(&error))
 }
 
-fn parse<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
-    let content = match serde_json::from_slice(file) {
-        Ok(Checksummed { sha256, content }) if sha256 == checksum(content) => content.get().as_bytes(),
+fn parse<T: DeserializeOwned>(file: &[u8]) -> Result<Parsed<T>, String> {
+    let (content, has_checksum) = match serde_json::from_slice(file) {
+        Ok(Checksummed { sha256, content }) if sha256 == checksum(content) => {
+            (content.get().as_bytes(), true)
+        }
         Ok(_) => return Err("its checksum does not match".into()),
-        Err(_) => file,
+        Err(_) => (file, false),
     };
-    serde_json::from_slice(content).map_err(|error| error.to_string())
+    let content = serde_json::from_slice(content).map_err(|error| error.to_string())?;
+    Ok(Parsed { content, has_checksum })
 }
 
 fn checksum(content: &RawValue) -> String {
@@ -69,7 +82,6 @@ mod tests {
         let expected = Some(("users.anna".to_owned(), 7));
         assert_eq!(loaded(), expected, "the format without a checksum");
 
-        assert!(save(&node, "fleet.json", &load::<Fleet>(&node, "fleet.json")).is_ok());
         let intact = fs::read(&path).unwrap();
         for at in 0..intact.len() {
             let mut flipped = intact.clone();

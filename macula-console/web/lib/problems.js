@@ -79,6 +79,8 @@ export function problemsOf(site, checks, handle = site.id) {
   if (site.settings === 'refused' || site.settings === 'rolled_back') {
     problems.push({ tone: 'warning', label: 'settings', text: prose(sentence(`It has ${site.settings.replace('_', ' ')} its settings: ${site.settings_problem ?? 'the reason is unknown'}`)),
       remedy: 'Correct the fleet file and run `macula_ctl fleet apply`. With `--retry`, the site tries unchanged settings again' });
+  } else if (site.settings_problem) {
+    problems.push({ tone: 'warning', label: 'settings', text: prose(sentence(`It waits for its settings: ${site.settings_problem}`)) });
   }
   if (absent) return problems;
   const error = !checks && answerError(site);

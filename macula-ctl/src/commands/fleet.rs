@@ -31,9 +31,11 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
         FleetCommand::Diff { file } => apply::diff(&node().await?, &file).await,
         FleetCommand::Apply(args) => apply::apply(&node().await?, &args).await,
         FleetCommand::Show => match node().await?.get(ROUTE).await? {
-            Fleet { version: 0, .. } => {
-                Err(CliError::new(Kind::NotFound, "no fleet file was applied at this node"))
-            }
+            Fleet { version: 0, .. } => Err(CliError::Local {
+                kind: Kind::NotFound,
+                message: "this node has no fleet file".into(),
+                hint: Some("`macula_ctl fleet apply` gives a server one".into()),
+            }),
             fleet => print_file(&fleet.text),
         },
         FleetCommand::Waiting => {

@@ -80,15 +80,15 @@ fn notes(sites: &[Site]) -> Vec<String> {
     notes
 }
 
-/// Describes the first sites that have refused or rolled back their part of the fleet file.
+/// Describes the first sites that have a problem with their part of the fleet file.
 pub(super) fn settings_problems(sites: &[Site]) -> Vec<String> {
     let describe = |site: &Site| {
         let name = site.scope.as_ref().or(site.name.as_ref()).unwrap_or(&site.id);
-        Some(format!(
-            "{name} has {} its settings: {}",
-            settings_word(site.settings?),
-            site.settings_problem.as_ref()?
-        ))
+        let problem = site.settings_problem.as_ref()?;
+        Some(match site.settings? {
+            SettingsState::Pending => format!("{name} waits for its settings: {problem}"),
+            state => format!("{name} has {} its settings: {problem}", settings_word(state)),
+        })
     };
     sites.iter().filter_map(describe).take(NAMED_MAX).collect()
 }

@@ -117,12 +117,13 @@ fn twenty_clones_catch_up_with_a_change_and_a_new_board_takes_over_its_site() {
     for id in ["a", "b"] {
         user.ctl(&["publish", &format!("sites/s0/command/{id}"), "open", "--ack"]);
     }
-    let _spare = board(&user, "spare", "s0");
+    let spare = board(&user, "spare", "s0");
     user.wait_for(&["fleet", "waiting"], "the refusal", |waiting| waiting[0]["is_name_taken"] == true);
     succeeds(&user, "replace s0");
     user.wait_for(&["sites", "--cached"], "the new board's settings", |sites| {
         sites.as_array().unwrap().iter().any(|site| site["name"] == "spare" && site["settings"] == "current")
     });
+    assert!(fleet(&user, "replace s0").1.contains(&format!("sites retire {}`", &spare.id()[..10])));
     assert_eq!(valve("spare", "a").receive().1, "open");
     user.wait_for(&["sites", "--cached"], "the retirement", |sites| !sites.to_string().contains(&old_id));
     wait_for_settings(&user, &[("current", 20)]);
@@ -208,7 +209,7 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
 }
 
 #[test]
-fn a_removed_user_never_stays_unnoticed_after_damage_to_the_records() {
+fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let user = User::new();
     let server = server(&user, "init");
     let mut van = board(&user, "van", "van");
@@ -218,14 +219,14 @@ fn a_removed_user_never_stays_unnoticed_after_damage_to_the_records() {
     };
     let users = || user.json(&["--node", "van", "user", "list"]).to_string();
     let data_dir = |node| user.home().join(".local/state/macula").join(node);
-    let problem = || user.json(&["sites", "--cached", "--name", "van"])[0]["settings_problem"].to_string();
     with_users(&["anna", "bert"]);
     wait_for_settings(&user, &[("current", 1)]);
     let record = data_dir("van").join("assignment.json");
 
     stop(&user, "van", van);
     fs::write(&record, fs::read_to_string(&record).unwrap().replace("anna", "anne")).unwrap();
-    with_users(&["bert"]);
+    write(&user, &format!("{FILE}users.bert = 'x'\nusers.carl = 'x'\nrpc.default_timeout = '7s'"));
+    succeeds(&user, "apply --wait 1s");
     van = board(&user, "van", "van");
     wait_for_settings(&user, &[("current", 1)]);
     assert!(!users().contains("anna") && users().contains("bert"));
@@ -237,9 +238,15 @@ fn a_removed_user_never_stays_unnoticed_after_damage_to_the_records() {
     with_users(&[]);
     let _van = board(&user, "van", "van");
     wait_for_settings(&user, &[("refused", 1)]);
-    assert!(problem().contains("`bert` is not in the file"), "{}", problem());
-    succeeds(&user, "apply --retry");
-    assert!(users().contains("bert"));
+    let (code, printed) = fleet(&user, "apply --retry");
+    assert!(
+        code == 1 && printed.contains(": user `bert`, user `carl`, key `rpc.default_timeout`"),
+        "{printed}"
+    );
+    user.json(&["--node", "van", "user", "remove", "carl"]);
+    user.json(&["--node", "van", "config", "unset", "rpc.default_timeout"]);
+    with_users(&["bert"]);
+    wait_for_settings(&user, &[("current", 1)]);
 
     let file = data_dir("node").join("fleet.json");
     let address = server.addr();
@@ -249,7 +256,9 @@ fn a_removed_user_never_stays_unnoticed_after_damage_to_the_records() {
     }
     let _server =
         user.launch("node", &["start", "--name", "node", "--listen", &address, "-o", "ndjson"], &[]);
-    assert!(problem().contains("this server has lost"), "{}", problem());
+    assert!(
+        user.ctl(&["sites", "--cached"]).stderr().contains("van waits for its settings: the server has lost")
+    );
     succeeds(&user, "apply");
     wait_for_settings(&user, &[("current", 1)]);
 }
