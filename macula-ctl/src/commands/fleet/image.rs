@@ -20,6 +20,12 @@ const HEADER: &str = "# The configuration of every board, such as /etc/macula/ma
 pub(super) async fn configuration(client: &Client, args: &FleetImage) -> Result<String, CliError> {
     let fleet: Fleet = client.get(ROUTE).await?;
     let mut settings = apply::parse("the applied file", &fleet.text)?.values_for("").settings;
+    if fleet.version == 0 {
+        output::say(
+            "warning: this node has no fleet file, so a board exports nothing until it gets one. Run `macula_ctl fleet \
+             apply`, and then `macula_ctl fleet image > site.toml`",
+        );
+    }
     let status: Status = client.get("/v1/status").await?;
     let data_dir = client.get::<ConfigState>("/v1/config/node.data_dir").await?.entry.value;
     if data_dir == PACKAGE_DATA_DIR {
