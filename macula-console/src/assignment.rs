@@ -34,12 +34,9 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
-    /// The users that may have come from the file before an earlier record was damaged.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    unknown_users: Vec<String>,
-    /// The saved keys of which the same is true.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    unknown_keys: Vec<String>,
+    /// Whether an earlier record was damaged, and the site may still have users or saved values that it listed.
+    #[serde(default)]
+    is_incomplete: bool,
     /// The reason why the settings could not be changed.
     refusal: Option<String>,
 }
@@ -81,6 +78,7 @@ pub(crate) async fn apply(
     }
     record.attempt = Some(assignment.attempt);
     record.digest = assignment.digest();
+    record.is_incomplete = record.leftovers(node).is_some();
     files::save(node, FILE, &record)?;
     json(record.status(node))
 }
@@ -88,45 +86,47 @@ pub(crate) async fn apply(
 impl Record {
     /// Reads the record. A card that was reset has kept only its users.
     fn load(node: &Node) -> Self {
-        let record = files::load(node, FILE).unwrap_or_else(|| Self::after_damage(node));
-        let node = node.node_id().to_string();
-        if record.node == node {
-            return record;
-        }
-        Self { node, users: record.users, unknown_users: record.unknown_users, ..Self::default() }
-    }
-
-    /// Returns a record in which all users and saved values may have come from the file.
-    fn after_damage(node: &Node) -> Self {
-        let keys = node.operator().config_entries().into_iter().map(|entry| entry.key.name);
-        Self {
-            node: node.node_id().to_string(),
-            unknown_users: present_users(node).unwrap_or_default(),
-            unknown_keys: keys
-                .filter(|key| !is_site_only(key) && is_saved(node, key))
-                .map(str::to_owned)
-                .collect(),
-            ..Self::default()
+        let id = node.node_id().to_string();
+        match files::load::<Self>(node, FILE) {
+            Some(record) if record.node == id => record,
+            Some(Self { users, is_incomplete, .. }) => {
+                Self { node: id, users, is_incomplete, ..Self::default() }
+            }
+            // With version 0, the site would count as new, and would not wait for its stage.
+            None => Self { node: id, version: 1, is_incomplete: true, ..Self::default() },
         }
     }
 
-    /// Describes a user of the file that the gateway lacks, or the users and keys that the file may no longer have.
-    fn discrepancy(&self, node: &Node) -> Option<String> {
-        let is_missing = missing_users(node);
-        if let Some(user) = self.users.iter().find(|user| is_missing(user)) {
-            return Some(format!("the user `{user}` was removed at the site"));
+    /// Returns a user of the file that the gateway lacks.
+    fn missing_user(&self, node: &Node) -> Option<&String> {
+        let present = node.operator().gateway()?.users().ok()?;
+        self.users.iter().find(|user| !present.contains(user))
+    }
+
+    /// Describes the users and saved values that may be left over from a damaged record.
+    fn leftovers(&self, node: &Node) -> Option<String> {
+        if !self.is_incomplete {
+            return None;
         }
-        let users =
-            self.unknown_users.iter().filter(|user| !is_missing(user)).map(|user| format!("user `{user}`"));
-        let keys =
-            self.unknown_keys.iter().filter(|key| is_saved(node, key)).map(|key| format!("key `{key}`"));
-        let unknown: Vec<String> = users.chain(keys).collect();
-        (!unknown.is_empty()).then(|| {
-            format!(
-                "its {FILE} was damaged; remove these at the site or add them to the file, and apply it again: {}",
-                unknown.join(", ")
-            )
-        })
+        let operator = node.operator();
+        let users = match operator.gateway().map_or(Ok(Vec::new()), |gateway| gateway.users()) {
+            Ok(users) => users,
+            Err(error) => return Some(error.to_string()),
+        };
+        let mut names = Vec::new();
+        for user in users.iter().filter(|user| !self.users.contains(user)) {
+            names.push(format!("user `{user}`"));
+        }
+        for entry in operator.config_entries() {
+            let key = entry.key.name;
+            // A value that is no longer saved may stay in force until a restart.
+            let has_value = entry.origin == Origin::Saved || is_saved(node, key);
+            if has_value && !is_site_only(key) && !self.settings.contains_key(key) {
+                names.push(format!("key `{key}`"));
+            }
+        }
+        let advice = "add these to the file, or remove them at the site and restart it";
+        (!names.is_empty()).then(|| format!("its {FILE} was damaged; {advice}: {}", names.join(", ")))
     }
 
     /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
@@ -138,9 +138,6 @@ impl Record {
     ) -> Vec<(String, String)> {
         self.version = assignment.version;
         self.digest.clear();
-        let is_missing = missing_users(node);
-        self.unknown_users.retain(|user| !assignment.users.contains_key(user) && !is_missing(user));
-        self.unknown_keys.retain(|key| !assignment.settings.contains_key(key) && is_saved(node, key));
         if has_new_settings {
             self.attempt = None;
             self.removed_keys
@@ -190,10 +187,14 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => match self.discrepancy(node) {
-                Some(problem) => (SettingsState::Refused, Some(problem)),
-                None => (SettingsState::Current, None),
-            },
+            (None, _) if !is_pending => {
+                let removal =
+                    self.missing_user(node).map(|user| format!("the user `{user}` was removed at the site"));
+                match removal.or_else(|| self.leftovers(node)) {
+                    Some(problem) => (SettingsState::Refused, Some(problem)),
+                    None => (SettingsState::Current, None),
+                }
+            }
             (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
             (None, None) => (SettingsState::Pending, None),
             (Some(key), None) => match operator.config_rollback() {
@@ -209,16 +210,6 @@ impl Record {
             has_retained_values: operator.has_scope_values(),
         }
     }
-}
-
-fn present_users(node: &Node) -> Option<Vec<String>> {
-    node.operator().gateway()?.users().ok()
-}
-
-/// Returns a test of whether the gateway is known to lack a user.
-fn missing_users(node: &Node) -> impl Fn(&String) -> bool {
-    let present = present_users(node);
-    move |user| present.as_ref().is_some_and(|present| !present.contains(user))
 }
 
 fn is_saved(node: &Node, key: &str) -> bool {

@@ -225,7 +225,7 @@ fn no_removal_is_silently_missed_after_damage_to_the_records() {
 
     stop(&user, "van", van);
     fs::write(&record, fs::read_to_string(&record).unwrap().replace("anna", "anne")).unwrap();
-    write(&user, &format!("{FILE}users.bert = 'x'\nusers.carl = 'x'\nrpc.default_timeout = '7s'"));
+    write(&user, &format!("{FILE}users.bert = 'x'\nusers.carl = 'x'\nnode.metered = true"));
     succeeds(&user, "apply --wait 1s");
     van = board(&user, "van", "van");
     wait_for_settings(&user, &[("current", 1)]);
@@ -239,13 +239,12 @@ fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let _van = board(&user, "van", "van");
     wait_for_settings(&user, &[("refused", 1)]);
     let (code, printed) = fleet(&user, "apply --retry");
-    assert!(
-        code == 1 && printed.contains(": user `bert`, user `carl`, key `rpc.default_timeout`"),
-        "{printed}"
-    );
+    assert!(code == 1 && printed.contains(": user `bert`, user `carl`, key `node.metered`"), "{printed}");
     user.json(&["--node", "van", "user", "remove", "carl"]);
-    user.json(&["--node", "van", "config", "unset", "rpc.default_timeout"]);
-    with_users(&["bert"]);
+    user.json(&["--node", "van", "config", "unset", "node.metered"]);
+    write(&user, &format!("{FILE}users.bert = 'x'"));
+    assert!(fleet(&user, "apply").1.contains("restart it: key `node.metered`"));
+    user.json(&["--node", "van", "restart"]);
     wait_for_settings(&user, &[("current", 1)]);
 
     let file = data_dir("node").join("fleet.json");
@@ -259,6 +258,7 @@ fn no_removal_is_silently_missed_after_damage_to_the_records() {
     assert!(
         user.ctl(&["sites", "--cached"]).stderr().contains("van waits for its settings: the server has lost")
     );
+    assert!(succeeds(&user, "image").contains("warning: this node has no fleet file"));
     succeeds(&user, "apply");
     wait_for_settings(&user, &[("current", 1)]);
 }
