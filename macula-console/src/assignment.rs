@@ -43,7 +43,7 @@ struct Record {
 
 pub(crate) async fn status(request: Request) -> Document<AssignmentStatus> {
     let _assigning = request.shared.assigning.lock().await;
-    json(Record::load(&request.node).status(&request.node))
+    Record::load(&request.node).report(&request.node)
 }
 
 pub(crate) async fn apply(
@@ -78,9 +78,8 @@ pub(crate) async fn apply(
     }
     record.attempt = Some(assignment.attempt);
     record.digest = assignment.digest();
-    record.is_incomplete = record.leftovers(node).is_some();
     files::save(node, FILE, &record)?;
-    json(record.status(node))
+    record.report(node)
 }
 
 impl Record {
@@ -180,6 +179,15 @@ impl Record {
             let next = operator.get_config_at_next_start(key);
             next.is_ok_and(|next| !next.runtime && operator.config().get(key) != Ok(next.value))
         })
+    }
+
+    /// Answers with the status. A site that is current has no leftovers, and no trial that could bring them back.
+    fn report(mut self, node: &Node) -> Document<AssignmentStatus> {
+        let status = self.status(node);
+        if status.state == SettingsState::Current && std::mem::take(&mut self.is_incomplete) {
+            files::save(node, FILE, &self)?;
+        }
+        json(status)
     }
 
     fn status(&self, node: &Node) -> AssignmentStatus {

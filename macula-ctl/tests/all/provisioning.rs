@@ -246,6 +246,8 @@ fn no_removal_is_silently_missed_after_damage_to_the_records() {
     assert!(fleet(&user, "apply").1.contains("restart it: key `node.metered`"));
     user.json(&["--node", "van", "restart"]);
     wait_for_settings(&user, &[("current", 1)]);
+    user.json(&["--node", "van", "config", "set", "--save", "rpc.default_timeout", "7s"]);
+    succeeds(&user, "apply");
 
     let file = data_dir("node").join("fleet.json");
     let address = server.addr();
