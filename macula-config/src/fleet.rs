@@ -78,7 +78,7 @@ struct Section {
 /// Returns the hashes of a user's passwords, given the hashes that the user has so far, or the reason why the user is invalid.
 pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<String>, String>;
 
-/// Returns whether a fleet file may not set a key that a site can save itself.
+/// Returns whether `key` is reserved for the site, so that a fleet file may not set it.
 pub fn is_site_only(key: &str) -> bool {
     SITE_KEYS.contains(&key)
 }

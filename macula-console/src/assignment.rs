@@ -34,7 +34,7 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
-    /// Whether an earlier record was damaged, and the site may still have users or saved values that it listed.
+    /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
     #[serde(default)]
     is_incomplete: bool,
     /// The reason why the settings could not be changed.
@@ -96,10 +96,11 @@ impl Record {
         }
     }
 
-    /// Returns a user of the file that the gateway lacks.
-    fn missing_user(&self, node: &Node) -> Option<&String> {
+    /// Describes a user of the file that the gateway lacks.
+    fn missing_user(&self, node: &Node) -> Option<String> {
         let present = node.operator().gateway()?.users().ok()?;
-        self.users.iter().find(|user| !present.contains(user))
+        let user = self.users.iter().find(|user| !present.contains(user))?;
+        Some(format!("the user `{user}` was removed at the site"))
     }
 
     /// Describes the users and saved values that may be left over from a damaged record.
@@ -181,10 +182,12 @@ impl Record {
         })
     }
 
-    /// Answers with the status. A site that is current has no leftovers, and no trial that could bring them back.
+    /// Returns the status, and marks the record as complete once the site is current.
     fn report(mut self, node: &Node) -> Document<AssignmentStatus> {
         let status = self.status(node);
-        if status.state == SettingsState::Current && std::mem::take(&mut self.is_incomplete) {
+        // Any other state may have leftovers, or a trial whose rollback would restore them.
+        if self.is_incomplete && status.state == SettingsState::Current {
+            self.is_incomplete = false;
             files::save(node, FILE, &self)?;
         }
         json(status)
@@ -195,14 +198,10 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => {
-                let removal =
-                    self.missing_user(node).map(|user| format!("the user `{user}` was removed at the site"));
-                match removal.or_else(|| self.leftovers(node)) {
-                    Some(problem) => (SettingsState::Refused, Some(problem)),
-                    None => (SettingsState::Current, None),
-                }
-            }
+            (None, _) if !is_pending => match self.missing_user(node).or_else(|| self.leftovers(node)) {
+                Some(problem) => (SettingsState::Refused, Some(problem)),
+                None => (SettingsState::Current, None),
+            },
             (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
             (None, None) => (SettingsState::Pending, None),
             (Some(key), None) => match operator.config_rollback() {

@@ -106,8 +106,9 @@ pub(crate) async fn replace(request: Request, Path(name): Path<String>) -> Docum
         }
         ref boards => {
             let marked = mesh.replaced_boards();
-            let is_successor = |board: &&NodeId| marked.iter().all(|(old, _)| old != *board);
-            let hint = match boards.iter().filter(is_successor).collect::<Vec<_>>()[..] {
+            let mut successors = boards.to_vec();
+            successors.retain(|board| marked.iter().all(|(old, _)| old != board));
+            let hint = match *successors {
                 [new] => format!(
                     "if the new board has failed too, run `macula_ctl sites retire {}` and repeat this command",
                     new.short()

@@ -54,7 +54,7 @@ pub(crate) struct Rollout {
 struct DesiredState {
     fleet: Fleet,
     file: FleetFile,
-    /// Whether the data directory shows that a file was applied before this start.
+    /// Whether a file was applied before this start. If `fleet` is empty, that file was lost.
     has_had_file: bool,
     sites: Plan,
     servers: Plan,

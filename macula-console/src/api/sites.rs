@@ -59,7 +59,7 @@ pub struct Site {
     pub last_message_ms: Option<u64>,
     /// The scope in the site's certificate.
     pub scope: Option<String>,
-    /// Whether the site's part of the fleet file is in force. Absent unless this node has one.
+    /// Whether the site's part of the fleet file is in force. Absent unless this node has one or has lost it.
     pub settings: Option<super::SettingsState>,
     /// The reason why the site has refused or rolled back its part, or cannot get it.
     pub settings_problem: Option<String>,

@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 use crate::api::ErrorCode;
 use crate::failure::Failure;
 
-/// The format of a file. One that has only the content is converted when it is loaded.
+/// The on-disk format. [`load`] also accepts bare content, and rewrites it in this format.
 #[derive(Serialize, Deserialize)]
 struct Checksummed<'a> {
     sha256: &'a str,
@@ -24,7 +24,7 @@ struct Parsed<T> {
     has_checksum: bool,
 }
 
-/// Returns the content of a file, which is the default if it was never saved. Returns `None` if both it and its copy are damaged.
+/// Loads a file or its copy. Returns the default if neither exists, and `None` if neither is usable.
 pub(crate) fn load<T: Serialize + DeserializeOwned + Default>(node: &Node, name: &str) -> Option<T> {
     let Some(directory) = node.operator().data_dir() else { return Some(T::default()) };
     let loaded = MirroredFile::new(directory.join(name)).load(parse);

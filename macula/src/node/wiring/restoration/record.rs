@@ -40,7 +40,7 @@ pub(crate) struct RestoreRecord {
     /// Names of the access tokens in the backup.
     #[serde(default)]
     pub(crate) tokens: Vec<String>,
-    /// Whether the backup has a fleet file, with the users of the sites.
+    /// Whether the backup contains a fleet file.
     #[serde(default)]
     pub(crate) has_fleet_file: bool,
 }
