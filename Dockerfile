@@ -37,7 +37,7 @@ FROM scratch
 COPY --from=build /image/ /
 LABEL org.opencontainers.image.title="macula" \
     org.opencontainers.image.description="A peer-to-peer mesh for edge applications and devices. It provides discovery, publish/subscribe, RPC and coordination over one encrypted UDP port, without a broker." \
-    org.opencontainers.image.version="0.4.0" \
+    org.opencontainers.image.version="0.5.0" \
     org.opencontainers.image.licenses="Apache-2.0"
 USER 65532:65532
 ENV PATH=/ HOME=/data MACULA_NODE_DATA_DIR=/data/node

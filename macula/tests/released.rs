@@ -11,6 +11,7 @@ const RELEASED: &str = concat!(
     include_str!("released/config-5d18abd9.txt"),
     include_str!("released/config-b024921c.txt"),
     include_str!("released/config-91fb3ceb.txt"),
+    include_str!("released/config-0ac59d83.txt"),
 );
 
 /// Keys that are only valid together with others.

@@ -2,7 +2,7 @@
 name: macula
 
 x-node: &node
-  image: macula/macula:${MACULA_VERSION:-0.4.0}
+  image: macula/macula:${MACULA_VERSION:-0.5.0}
   # Load the image first. We do not own this name in any registry.
   pull_policy: never
   restart: unless-stopped

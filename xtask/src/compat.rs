@@ -4,7 +4,7 @@
 //!  surface    commands, options, configuration keys, routes, metric names, data on disk: the tests called `released`
 //!  commands   a release's `macula_ctl` runs its commands against a current node
 //!  upgrade    three nodes of a release are replaced one by one while applications, MQTT clients and links use them
-//!  rollback   a site goes back to the latest release and is upgraded again, under traffic
+//!  rollback   a site goes back to 0.3.0 or 0.4.0 and is upgraded again, under traffic
 //!  clients    the tests of a release's client libraries run against the current gateway and the current libraries
 //!  api        `cargo semver-checks` compares the Rust libraries with those of a release
 //! ```
@@ -36,7 +36,7 @@ struct Release {
 }
 
 /// All releases, oldest first.
-const RELEASES: [Release; 5] = [
+const RELEASES: [Release; 6] = [
     Release {
         commit: "fb0b506",
         has_gateway: false,
@@ -78,10 +78,18 @@ const RELEASES: [Release; 5] = [
         ],
     },
     Release { commit: "91fb3ceb", has_gateway: true, new_libraries: &["macula-consensus-store"] },
+    Release {
+        commit: "0ac59d83",
+        has_gateway: true,
+        new_libraries: &["macula-gateway-clients", "macula-gateway-sessions"],
+    },
 ];
 
 /// The commit of the latest release.
 pub(crate) const LATEST_RELEASE: &str = RELEASES[RELEASES.len() - 1].commit;
+
+/// The releases to which a node can go back.
+const ROLLBACK_RELEASES: [&str; 2] = ["91fb3ceb", LATEST_RELEASE];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
@@ -107,7 +115,7 @@ enum Part {
     Commands,
     /// Rolling upgrade of a mesh
     Upgrade,
-    /// Rollback of a site to the latest release
+    /// Rollback of a site to 0.3.0 or 0.4.0
     Rollback,
     /// The JavaScript and Python clients
     Clients,
@@ -133,7 +141,7 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
         if wanted(Part::Upgrade) {
             upgrade::run(release, &released()?, &binary()?).map_err(in_release)?;
         }
-        if wanted(Part::Rollback) && release.commit == LATEST_RELEASE {
+        if wanted(Part::Rollback) && ROLLBACK_RELEASES.contains(&release.commit) {
             rollback::run(&released()?, &binary()?).map_err(in_release)?;
         }
         if wanted(Part::Clients) && release.has_gateway {

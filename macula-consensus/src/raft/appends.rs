@@ -12,7 +12,7 @@ use futures_util::{Stream, StreamExt as _};
 use macula_proto::Frame;
 use macula_transport::{StreamRx, StreamTx, Transport};
 use openraft::network::RPCTypes;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +29,7 @@ pub(crate) const UNANSWERED_MAX: usize = 2;
 const COMMIT_LINGER: Duration = Duration::from_millis(1);
 
 pub(crate) type Request = AppendEntriesRequest<Types>;
-pub(crate) type Answer = Rpc<StreamAppendResult<Types>>;
+pub(crate) type Answer = Rpc<AppendResult<Types>>;
 
 /// Sends openraft's append requests to one follower.
 pub(super) struct Appends<'l, T: Transport, S, I> {

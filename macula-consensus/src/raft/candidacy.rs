@@ -283,22 +283,22 @@ pub(super) async fn campaign<S: LogStore>(
     raft.trigger().elect(true).await
 }
 
-/// Handles a vote request, or a pre-vote if `trial` is set.
+/// Handles a vote request, or a pre-vote if `header.trial` is set.
 pub(super) async fn vote<S: LogStore>(
     raft: &Raft<S>,
     election_state: &ElectionState,
     request: VoteRequest<Types>,
-    trial: bool,
+    header: &macula_proto::wire::RaftVoteRequest,
 ) -> Result<VoteResponse<Types>, ServeError> {
     election_state.wake();
-    let is_free = (request.leadership_transfer || !election_state.trusts_leader(raft))
+    let is_free = (header.transfer || !election_state.trusts_leader(raft))
         && election_state.may_lead(request.last_log_id);
-    if is_free && !trial {
-        // The transfer flag makes the engine ignore its own leader lease.
-        return Ok(raft.vote(VoteRequest { leadership_transfer: true, ..request }).await?);
-    }
     // This call returns only after the engine has persisted its earlier votes.
     let mine = raft.with_raft_state(|state| *state.vote_ref()).await?;
+    if is_free && !header.trial {
+        // A transfer from the leader that the engine follows makes it ignore its own leader lease.
+        return Ok(raft.vote(VoteRequest { leadership_transfer_from: Some(mine), ..request }).await?);
+    }
     let last = raft.data_metrics().borrow_watched().last_log;
     // Granting both of two pre-votes that cross would split the vote, which is likely on a slow link.
     let rival = request.vote.leader_id.voted_for;

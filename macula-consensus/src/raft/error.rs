@@ -2,6 +2,7 @@
 
 use macula_proto::{FrameKind, NodeId, ProtoError};
 use macula_transport::{ResetCode, StreamError};
+use openraft::ConfigError;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError};
 
 use super::codec::CodecError;
@@ -60,6 +61,12 @@ where
     }
 }
 
+impl From<ConfigError> for GroupError {
+    fn from(cause: ConfigError) -> Self {
+        Self::Stopped(cause.to_string())
+    }
+}
+
 impl From<ClientWriteError<Types>> for GroupError {
     fn from(refused: ClientWriteError<Types>) -> Self {
         match refused {
@@ -83,7 +90,7 @@ impl From<InitializeError<Types>> for GroupError {
     fn from(refused: InitializeError<Types>) -> Self {
         match refused {
             InitializeError::NotAllowed(_) => Self::Founded,
-            InitializeError::NotInMembers(cause) => Self::Members(cause.to_string()),
+            other => Self::Members(other.to_string()),
         }
     }
 }

@@ -163,12 +163,12 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
         max_in_snapshot_log_to_keep: ENTRIES_RETAINED,
         purge_batch_size: 256,
         api_channel_size: Some(REQUESTS_MAX),
-        backoff: RETRY_BACKOFF.into(),
+        backoff: Some(RETRY_BACKOFF.into()),
         // The commit index is not synced, so a restarted leader must be elected again.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
-    config.validate().map_err(|cause| GroupError::Stopped(cause.to_string()))
+    Ok(config.validate()?)
 }
 
 impl<S: LogStore> Group<S> {
@@ -436,7 +436,7 @@ impl<S: LogStore> Group<S> {
             leader,
             term: metrics.current_term,
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             is_changing: membership.get_joint_config().len() > 1,
             next_voters: membership.get_joint_config().last().cloned().unwrap_or_default(),
             last: metrics.last_log_index,

@@ -15,8 +15,8 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RPCTypes};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
@@ -133,7 +133,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
     }
 
     /// Decodes a follower's response to an append.
-    pub(super) fn appended(&self, frame: &Frame) -> Rpc<StreamAppendResult<Types>> {
+    pub(super) fn appended(&self, frame: &Frame) -> Rpc<AppendResult<Types>> {
         let answer: wire::RaftAppended = frame.header().map_err(broken)?;
         self.local.election_state.note_disk(self.to, answer.full);
         self.local.election_state.with_quiet(|quiet| quiet.on_answer(self.to, &answer));
@@ -142,10 +142,10 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             wire::RaftOutcome::Matched => Ok(Ok(last)),
             wire::RaftOutcome::Conflict => {
                 let at = last.ok_or_else(|| broken(CodecError::Missing("last")))?;
-                Ok(Err(StreamAppendError::Conflict(at)))
+                Ok(Err(AppendError::Conflict { log_id: at, hint: None }))
             }
             wire::RaftOutcome::HigherBallot => {
-                Ok(Err(StreamAppendError::HigherVote(ballot_in(answer.ballot).map_err(broken)?)))
+                Ok(Err(AppendError::HigherVote(ballot_in(answer.ballot).map_err(broken)?)))
             }
             wire::RaftOutcome::NotReady | wire::RaftOutcome::Unspecified => {
                 Err(broken(CodecError::Payload("invalid outcome for an append")))
@@ -160,7 +160,7 @@ impl<T: Transport, S: LogStore> Link<T, S> {
             group_low,
             ballot: Some(ballot_out(&request.vote)),
             last: request.last_log_id.as_ref().map(position_out),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
             trial,
             storage: self.to.storage,
         };
@@ -238,17 +238,17 @@ impl<T: Transport, S: LogStore> RaftNetworkV2<Types> for Link<T, S> {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<Types>> {
+    ) -> Rpc<AppendResult<Types>> {
         let request = futures_util::stream::once(std::future::ready(request));
         let answer = Appends::new(self, request).answers().next().await;
-        answer.unwrap_or_else(|| Err(over())).map(AppendEntriesResponse::from)
+        answer.unwrap_or_else(|| Err(over()))
     }
 
     fn stream_append<'s, I>(
         &'s mut self,
         requests: I,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<Types>>>>>
     where
         I: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {

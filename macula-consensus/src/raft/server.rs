@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use macula_proto::{Frame, FrameKind, NodeId, decode, wire};
 use macula_transport::{StreamRx, StreamTx};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
 use openraft::type_config::alias::SnapshotOf;
 
@@ -162,19 +162,18 @@ impl<S: LogStore> Group<S> {
             self.election_state.note(&self.raft, &vote, contact);
             let sent = || before.into_iter().chain(entries.iter().map(|entry| entry.log_id));
             self.check_no_conflict(&vote, sent())?;
-            let last = sent().last();
             if !entries.is_empty() {
                 self.log_entries.store.room().await;
             }
             let leader_commit = header.committed.map(position_in);
             let request = AppendEntriesRequest { vote, prev_log_id: before, entries, leader_commit };
-            let taken = self.raft.append_entries(request).await?.into_stream_result(before, last);
+            let taken = self.raft.append_entries(request).await?;
             let (outcome, last, ballot) = match taken {
                 Ok(last) => (wire::RaftOutcome::Matched, last, None),
-                Err(StreamAppendError::Conflict(at)) => (wire::RaftOutcome::Conflict, Some(at), None),
-                Err(StreamAppendError::HigherVote(ballot)) => {
-                    (wire::RaftOutcome::HigherBallot, None, Some(ballot))
+                Err(AppendError::Conflict { log_id, .. }) => {
+                    (wire::RaftOutcome::Conflict, Some(log_id), None)
                 }
+                Err(AppendError::HigherVote(ballot)) => (wire::RaftOutcome::HigherBallot, None, Some(ballot)),
             };
             let full = self.log_entries.store.is_disk_full();
             let quiet = header.quiet && outcome == wire::RaftOutcome::Matched;
@@ -191,14 +190,10 @@ impl<S: LogStore> Group<S> {
     }
 
     async fn vote(&self, from: NodeId, frame: &Frame) -> Result<wire::RaftVoteAnswer, ServeError> {
-        let header: wire::RaftVoteRequest = frame.header()?;
+        let mut header: wire::RaftVoteRequest = frame.header()?;
         self.check_storage_id(header.storage)?;
-        let request = VoteRequest {
-            vote: own_ballot(from, header.ballot)?,
-            last_log_id: header.last.map(position_in),
-            leadership_transfer: header.transfer,
-        };
-        let answer = candidacy::vote(&self.raft, &self.election_state, request, header.trial).await?;
+        let request = VoteRequest::new(own_ballot(from, header.ballot.take())?, header.last.map(position_in));
+        let answer = candidacy::vote(&self.raft, &self.election_state, request, &header).await?;
         Ok(wire::RaftVoteAnswer {
             ballot: Some(ballot_out(&answer.vote)),
             granted: answer.vote_granted,

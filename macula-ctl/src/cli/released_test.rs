@@ -15,12 +15,13 @@ use clap::{Arg, ArgAction, Command};
 
 use super::Cli;
 
-const RELEASES: [&str; 5] = [
+const RELEASES: [&str; 6] = [
     include_str!("../../tests/released/commands-fb0b506.txt"),
     include_str!("../../tests/released/commands-09837065.txt"),
     include_str!("../../tests/released/commands-5d18abd9.txt"),
     include_str!("../../tests/released/commands-b024921c.txt"),
     include_str!("../../tests/released/commands-91fb3ceb.txt"),
+    include_str!("../../tests/released/commands-0ac59d83.txt"),
 ];
 
 /// Collects every spelling of the arguments and subcommands that `command` accepts.

@@ -157,6 +157,11 @@ fn mesh_of_91fb3ceb_keeps_state_retained_values_log_and_tickets() {
     assert_mesh_data_and_blob("91fb3ceb");
 }
 
+#[test]
+fn mesh_of_0ac59d83_keeps_state_retained_values_log_and_tickets() {
+    assert_mesh_data_and_blob("0ac59d83");
+}
+
 fn assert_mesh_data_and_blob(commit: &str) {
     let user = User::new();
     let _nodes = start_linked_meshes(&user, commit);
@@ -227,6 +232,13 @@ fn gateway_of_91fb3ceb_keeps_users_tokens_and_queued_messages() {
     assert_gateway_data(&user, 110);
 }
 
+#[test]
+fn gateway_of_0ac59d83_keeps_users_tokens_and_queued_messages() {
+    let user = User::new();
+    let _nodes = start_linked_meshes(&user, "0ac59d83");
+    assert_gateway_data(&user, 110);
+}
+
 /// Checks the user and the token that `record.sh` creates, and that each session has `queued` messages.
 fn assert_gateway_data(user: &User, queued: u32) {
     let mqtt = listener(user, "gateway.mqtt");
@@ -292,6 +304,11 @@ fn backlogs_of_91fb3ceb_reach_every_kind_of_destination_once() {
     assert_every_backlog("91fb3ceb");
 }
 
+#[test]
+fn backlogs_of_0ac59d83_reach_every_kind_of_destination_once() {
+    assert_every_backlog("0ac59d83");
+}
+
 /// Every destination had readings 1 to 10. Readings 11 to 20 were also in the queues of the link and the bridge, and 21
 /// to 30 only in the outbox of `b`.
 fn assert_every_backlog(commit: &str) {
@@ -332,6 +349,11 @@ fn site_of_91fb3ceb_keeps_its_saved_configuration_and_deployed_policy() {
     assert_site_settings("91fb3ceb");
 }
 
+#[test]
+fn site_of_0ac59d83_keeps_its_saved_configuration_and_deployed_policy() {
+    assert_site_settings("0ac59d83");
+}
+
 /// The node runs alone, so that it cannot get the policy from another member.
 fn assert_site_settings(commit: &str) {
     let user = User::new();
@@ -362,6 +384,11 @@ fn server_of_91fb3ceb_keeps_absent_sites_and_losses() {
     assert_server_records("91fb3ceb", "0.3.0");
 }
 
+#[test]
+fn server_of_0ac59d83_keeps_absent_sites_and_losses() {
+    assert_server_records("0ac59d83", "0.4.0");
+}
+
 fn assert_server_records(commit: &str, version: &str) {
     let user = User::new();
     let _a = launch(&user, &unpacked(&user, commit), "a", &[]);
@@ -389,6 +416,11 @@ fn backup_of_b024921c_is_restored() {
 #[test]
 fn backup_of_91fb3ceb_is_restored() {
     assert_restores("91fb3ceb", "0.3.0");
+}
+
+#[test]
+fn backup_of_0ac59d83_is_restored() {
+    assert_restores("0ac59d83", "0.4.0");
 }
 
 /// The backup has format 1, and was taken when every destination had readings 1 to 10.
@@ -439,13 +471,14 @@ fn assert_routes<S: Read + Write>(routes: &str, connect: impl Fn() -> S) {
 #[test]
 fn every_released_route_and_metric_exists() {
     let user = User::new();
-    let [a, _b, _cloud] = start_linked_meshes(&user, "91fb3ceb");
+    let [a, _b, _cloud] = start_linked_meshes(&user, "0ac59d83");
     for routes in [
         include_str!("../released/routes-fb0b506.txt"),
         include_str!("../released/routes-09837065.txt"),
         include_str!("../released/routes-5d18abd9.txt"),
         include_str!("../released/routes-b024921c.txt"),
         include_str!("../released/routes-91fb3ceb.txt"),
+        include_str!("../released/routes-0ac59d83.txt"),
     ] {
         assert_routes(routes, || connect_admin(&a.socket()));
     }
@@ -455,6 +488,7 @@ fn every_released_route_and_metric_exists() {
         include_str!("../released/gateway-routes-5d18abd9.txt"),
         include_str!("../released/gateway-routes-b024921c.txt"),
         include_str!("../released/gateway-routes-91fb3ceb.txt"),
+        include_str!("../released/gateway-routes-0ac59d83.txt"),
     ] {
         assert_routes(routes, || TcpStream::connect(&http).unwrap());
     }
@@ -473,7 +507,8 @@ fn every_released_route_and_metric_exists() {
         include_str!("../released/metrics-09837065.txt"),
         include_str!("../released/metrics-5d18abd9.txt"),
         include_str!("../released/metrics-b024921c.txt"),
-        include_str!("../released/metrics-91fb3ceb.txt")
+        include_str!("../released/metrics-91fb3ceb.txt"),
+        include_str!("../released/metrics-0ac59d83.txt")
     );
     blocking::wait_for("all released metrics exist", || {
         let metrics = user.ctl(&["--node", "a", "metrics"]).stdout();

@@ -1,4 +1,4 @@
-//! Takes a scoped site back to the latest release and upgrades it again, while messages flow within it and across its
+//! Takes a scoped site back to a recent release and upgrades it again, while messages flow within it and across its
 //! uplink. The server runs the current source.
 
 mod flow;
