@@ -19,8 +19,8 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
-use macula::Message;
 use macula::pubsub::durable::Span;
+use macula::{Message, Name};
 use macula_gateway_clients::pace::{PublisherPace, Publishing};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, 
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage, StoredSession};
 pub(crate) use tables::LoadedSession;
+pub(crate) use writer::Repeatable;
 
 /// Name of the file in the data directory.
 const FILE: &str = "gateway.redb";
@@ -144,6 +145,11 @@ impl Store {
             self.0.change(|pending| pending.is_progress_due = true);
         }
         has_progress
+    }
+
+    /// Waits until a crash can no longer repeat the messages that clients have acknowledged so far.
+    pub(crate) async fn end_repeats(&self) {
+        self.0.end_repeats().await;
     }
 
     /// Makes the disk appear nearly full.
@@ -277,9 +283,20 @@ impl SessionWriter {
     }
 
     /// Deletes a QoS 1 delivery that the client has acknowledged. This waits a moment for another write, since losing it
-    /// only causes a duplicate.
-    pub(crate) fn acknowledged(&self, number: u64) {
-        self.shared.complete((self.session, number), Urgency::Soon);
+    /// only causes a duplicate. `is_in_outbox` means that another node would deliver the message again.
+    pub(crate) fn acknowledged(&self, delivery: &Delivery, is_in_outbox: bool, repeatable: &mut Repeatable) {
+        let key = (self.session, delivery.number);
+        self.shared.acknowledge(key, &delivery.message.topic, is_in_outbox, repeatable);
+    }
+
+    /// Records that messages have moved to the queue, and stay in the spill until the next write.
+    pub(crate) fn unspilled(&self, repeatable: &mut Repeatable) {
+        self.shared.mark_repeatable(repeatable);
+    }
+
+    /// Records that the client gets a QoS 0 message, after which a crash should not repeat an older one on its topic.
+    pub(crate) fn sent_unstored(&self, topic: &Name, repeatable: &mut Repeatable) {
+        self.shared.replace_repeatable(topic, repeatable);
     }
 
     /// Like [`dequeued`](Self::dequeued), and remembers the message so that it is not delivered again after a

@@ -84,6 +84,8 @@ pub(crate) struct Outbox {
 struct Sent {
     original: Unconfirmed,
     encoded: LinkMessage,
+    /// Whether the peer has confirmed it ahead of an earlier message. If that has to be sent again, so has this one.
+    is_confirmed: bool,
 }
 
 impl Outbox {
@@ -132,6 +134,7 @@ impl Outbox {
         self.sends_echoes = peer.wants_echoes && !self.link.scope.has_prefix();
         self.has_overflowed = false;
         self.has_reported_miss = false;
+        self.sent.values_mut().for_each(|sent| sent.is_confirmed = false);
         self.resend_from = self.sent.first_key_value().map(|(first, _)| *first);
         // Send retained values only when necessary, since doing so restores any that the peer cleared during
         // the outage.
@@ -493,25 +496,41 @@ impl Outbox {
         };
         let encoded = lifetime::export(encoded, original.lifetime());
         self.sent_bytes += encoded.payload.len();
-        self.sent.insert(self.last_number, Sent { original, encoded: encoded.clone() });
+        self.sent.insert(self.last_number, Sent { original, encoded: encoded.clone(), is_confirmed: false });
         Some(encoded)
     }
 
     /// Handles the peer's confirmation of a message. `is_taken` means that it reached all remote subscribers.
     pub(crate) fn confirm(&mut self, number: u64, is_taken: bool) {
-        let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
-        self.sent_bytes -= encoded.payload.len();
-        if !is_taken && original.is_stored && !encoded.is_echo {
-            self.note_missed(&original.message.topic);
+        let Some(Sent { original, encoded, is_confirmed }) = self.sent.get_mut(&number) else { return };
+        if std::mem::replace(is_confirmed, true) {
+            return;
         }
-        self.complete(original, is_taken);
+        if !original.is_stored {
+            if is_taken { original.message.acknowledge() } else { original.message.decline() }
+        } else if !is_taken && !encoded.is_echo {
+            let topic = original.message.topic.clone();
+            self.note_missed(&topic);
+        }
+        // A broker acknowledges each topic in order, and a bridge holds messages back while others pass.
+        let is_bridge = subscriptions::is_bridge(&self.link.name);
+        let mut next = if is_bridge { Some(number) } else { self.first_if_confirmed() };
+        while let Some(Sent { original, encoded, .. }) = next.and_then(|number| self.sent.remove(&number)) {
+            self.sent_bytes -= encoded.payload.len();
+            self.complete(original, true);
+            next = self.first_if_confirmed();
+        }
         self.finish_snapshot_if_confirmed();
+    }
+
+    fn first_if_confirmed(&self) -> Option<u64> {
+        self.sent.first_key_value().filter(|(_, sent)| sent.is_confirmed).map(|(number, _)| *number)
     }
 
     /// Drops a message and counts it. With a `reason`, a stored one is reported as a loss.
     pub(crate) fn discard(&mut self, number: u64, reason: Option<DropReason>) {
         self.link.status.dropped(1);
-        let Some(Sent { original, encoded }) = self.sent.remove(&number) else { return };
+        let Some(Sent { original, encoded, .. }) = self.sent.remove(&number) else { return };
         self.sent_bytes -= encoded.payload.len();
         reason.into_iter().for_each(|reason| self.record_loss(&original, reason));
         self.complete(original, false);
@@ -561,7 +580,7 @@ impl Outbox {
 
 impl Drop for Outbox {
     fn drop(&mut self) {
-        let sent = self.sent.values().map(|sent| &sent.original);
+        let sent = self.sent.values().filter(|sent| !sent.is_confirmed).map(|sent| &sent.original);
         let messages = sent.chain(&self.waiting).filter(|held| !held.is_stored).count();
         if messages > 0 {
             report!(
@@ -621,5 +640,60 @@ fn message_id(held: &Unconfirmed) -> String {
         format!("{publisher}.{:x}.s{:x}", position.run, position.sequence)
     } else {
         format!("{publisher}.{:x}.{:x}", message.epoch, message.sequence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::testing::MemoryNetwork;
+    use macula::{Node, Publish};
+    use macula_gateway_core::clock;
+    use macula_gateway_core::hub::Hub;
+
+    use super::*;
+    use crate::permit::Permit;
+    use crate::scope::LinkScope;
+    use crate::status::Status;
+
+    async fn next_payloads(outbox: &mut Outbox, count: usize) -> Vec<bytes::Bytes> {
+        let mut payloads = Vec::new();
+        while payloads.len() < count {
+            let messages = macula_testkit::in_time("messages", outbox.next()).await.unwrap();
+            payloads.extend(messages.into_iter().map(|message| message.payload));
+        }
+        payloads
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_is_sent_again_with_the_confirmed_ones_that_followed_it() {
+        clock::simulate();
+        let directory = tempfile::tempdir().unwrap();
+        let builder = Node::builder().data_dir(directory.path()).in_memory(&MemoryNetwork::new(1));
+        let node = builder.start().await.unwrap();
+        let scope = LinkScope { sent: vec!["lamp".parse().unwrap()], ..LinkScope::default() };
+        let link = Arc::new(LinkContext {
+            hub: Hub::new(node.clone(), Vec::new()),
+            realm: node.realm(),
+            name: subscriptions::dialled_name("house"),
+            is_transient: false,
+            permit: Permit::new(&node, &node.realm(), &scope, None),
+            scope,
+            status: Arc::new(Status::new("house", String::new())),
+            progress: None,
+        });
+        let mut outbox = Outbox::open(&link).await.unwrap();
+        outbox.begin(&Hello::default(), true).await;
+        for payload in ["first", "on", "off"] {
+            node.publish_acknowledged(Publish::new("lamp", payload).unwrap(), CHECK_INTERVAL).await.unwrap();
+        }
+        assert_eq!(next_payloads(&mut outbox, 3).await, ["first", "on", "off"]);
+        outbox.confirm(3, true);
+        outbox.confirm(1, true);
+
+        outbox.begin(&Hello::default(), false).await;
+        assert_eq!(next_payloads(&mut outbox, 2).await, ["on", "off"]);
+        outbox.confirm(3, true);
+        outbox.confirm(2, true);
+        assert!(outbox.sent.is_empty() && outbox.sent_bytes == 0);
     }
 }

@@ -160,16 +160,22 @@ impl Shared {
         groups
     }
 
-    /// Fails if a matching group's backlog is full. Checking this before a message is sent keeps the other
-    /// subscribers from getting it again with each of the publisher's retries.
-    pub(crate) fn check_group_backlogs(&self, realm: &Realm, topic: &Name) -> Result<(), DurableError> {
+    /// Returns the backlogs of the matching groups, and fails if one is full. Checking this before a message is sent keeps
+    /// the other subscribers from getting it again with each of the publisher's retries.
+    pub(crate) fn check_group_backlogs(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+    ) -> Result<Vec<ReaderId>, DurableError> {
+        let mut backlogs = Vec::new();
         for group in self.persistent_groups(realm, topic, Some(&*self.gate)).keys() {
             let ledger = self.store.ledger();
             if let Some((id, _)) = self.group_backlogs.find(&ledger, realm, group) {
                 self.check_room(&ledger, id)?;
+                backlogs.push(id);
             }
         }
-        Ok(())
+        Ok(backlogs)
     }
 
     fn check_room(&self, ledger: &Ledger, id: ReaderId) -> Result<(), DurableError> {

@@ -31,6 +31,8 @@ pub struct Recorded {
     entry: Option<Arc<Entry>>,
     /// Whether a local subscription already had a message with this id, which may not be on disk yet.
     is_repeated: bool,
+    /// The existing backlogs of the message's queue groups.
+    group_backlogs: Vec<ReaderId>,
     /// How long the publisher waits for the subscribing nodes before it relies on the outbox.
     wait_max: Duration,
     /// The encoded [`OutboxPosition`](crate::OutboxPosition) for the message's live copies, or empty if it was
@@ -69,9 +71,26 @@ impl Shared {
         time: Option<PublicationTime>,
         is_local_first: bool,
     ) -> Result<Option<Recorded>, DurableError> {
-        if message.is_acknowledged {
-            self.check_group_backlogs(message.realm, message.topic)?;
+        let group_backlogs = match message.is_acknowledged {
+            true => self.check_group_backlogs(message.realm, message.topic)?,
+            false => Vec::new(),
+        };
+        let recorded = self.append(message, time, is_local_first)?;
+        if group_backlogs.is_empty() {
+            return Ok(recorded);
         }
+        Ok(Some(Recorded {
+            group_backlogs,
+            ..recorded.unwrap_or_else(|| Recorded::without_entry(self.clone()))
+        }))
+    }
+
+    fn append(
+        self: &Arc<Self>,
+        message: Outgoing<'_>,
+        time: Option<PublicationTime>,
+        is_local_first: bool,
+    ) -> Result<Option<Recorded>, DurableError> {
         self.update_proxy_liveness();
         let mut unknown: Vec<Side> =
             Side::ALL.into_iter().filter(|it| self.unrouted.is_active_for(*it)).collect();
@@ -112,7 +131,7 @@ impl Shared {
         {
             // The message may have been matched before the subscriptions arrived.
             drop(ledger);
-            return self.record(message, time, is_local_first);
+            return self.append(message, time, is_local_first);
         }
         let mut ordinals = if is_unrouted { defer(&ledger, &mut readers, &is_deferred) } else { Vec::new() };
         readers.extend(unknown.iter().map(|side| unrouted::queue_of(&mut ledger, message.realm, *side)));
@@ -215,6 +234,7 @@ impl Shared {
             shared: self.clone(),
             entry,
             is_repeated,
+            group_backlogs: Vec::new(),
             wait_max,
             position,
             index,
@@ -281,6 +301,23 @@ impl Shared {
 }
 
 impl Recorded {
+    const fn without_entry(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            entry: None,
+            is_repeated: false,
+            group_backlogs: Vec::new(),
+            wait_max: Duration::ZERO,
+            position: Bytes::new(),
+            index: 0,
+            peers: 0,
+            local: 0,
+            dropped: 0,
+            groups: Vec::new(),
+            id_for_groups: None,
+        }
+    }
+
     /// Returns whether messages are being recorded faster than the disk can write them.
     pub fn is_congested(&self) -> bool {
         self.shared.store.ledger().is_congested()
@@ -300,6 +337,26 @@ impl Recorded {
     /// # Errors
     /// [`DurableError::Storage`] if the disk failed. The message may still be delivered.
     pub async fn stored(&self, within: Duration) -> Result<BTreeMap<NodeId, Placement>, DurableError> {
+        let begun = Instant::now();
+        let placements = self.placements(within).await?;
+        if self.follows_repeatable() {
+            // A disk that fails must not make the publisher repeat a message that its subscribers have.
+            let _ = timeout(within.saturating_sub(begun.elapsed()), self.shared.store.sync()).await;
+        }
+        Ok(placements)
+    }
+
+    /// Returns whether a power cut would repeat a group's earlier messages without this one.
+    fn follows_repeatable(&self) -> bool {
+        self.group_backlogs.iter().any(|id| {
+            let ledger = self.shared.store.ledger();
+            let is_synced =
+                |entry: &Entry| entry.offset(*id).is_some() && ledger.synced_index() >= entry.index;
+            ledger.may_repeat(*id) && !self.entry.as_deref().is_some_and(is_synced)
+        })
+    }
+
+    async fn placements(&self, within: Duration) -> Result<BTreeMap<NodeId, Placement>, DurableError> {
         if self.is_repeated {
             match timeout(within, self.shared.store.sync()).await {
                 Ok(synced) => synced?,

@@ -330,6 +330,11 @@ impl<T: Transport> Durable<T> {
         self.shared.claims_granted().await;
     }
 
+    /// Returns the sequence number of the last message that the proxy would get again after a power cut, or 0.
+    pub fn repeatable_proxy_sequence(&self) -> u64 {
+        self.shared.store.ledger().repeatable_for_proxy()
+    }
+
     /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(&self, realm: &Realm) -> bool {
         self.shared.is_replacement(realm)

@@ -34,6 +34,7 @@ mod memory;
 mod read;
 mod record;
 mod recover;
+mod repeats;
 mod rescue;
 mod shares;
 mod space;

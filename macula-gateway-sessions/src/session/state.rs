@@ -562,8 +562,9 @@ impl SessionState {
             }
             Pushed::Queued { number, evicted } => {
                 self.losses.add(evicted);
-                if number > 0 {
-                    self.promise(number, message);
+                match number {
+                    0 => self.stored.sent_unstored(&message.topic),
+                    _ => self.promise(number, message),
                 }
             }
         }
@@ -771,12 +772,18 @@ impl SessionState {
         if self.promise == Promise::Written {
             let done =
                 self.queue.note_done(delivery.message.key()).filter(|_| delivery.qos == QoS::ExactlyOnce);
+            // This comes first, so that the batch with the deletion has the completed positions too.
+            self.complete_message(&delivery.message);
+            let is_in_outbox = delivery.message.outbox_position().is_some()
+                && delivery.message.origin.publisher != self.replication.node().node_id()
+                && delivery.message.mesh_group().is_none();
             match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
-                (Some(writer), None) => writer.acknowledged(number),
+                (Some(writer), None) => {
+                    writer.acknowledged(delivery, is_in_outbox, &mut self.stored.repeatable)
+                }
                 (None, _) => {}
             }
-            self.complete_message(&delivery.message);
         }
         self.refill_from_spill();
     }

@@ -2,13 +2,13 @@
 
 use std::sync::{OnceLock, Weak};
 
-use macula::Node;
 use macula::pubsub::durable::Span;
+use macula::{Name, Node};
 use macula_gateway_clients::pace::SubscriberPace;
 
 use super::queue::Queue;
 use crate::delivery::{Delivery, SessionId};
-use crate::store::{SavedDelivery, SessionWriter, Store, StoredSession};
+use crate::store::{Repeatable, SavedDelivery, SessionWriter, Store, StoredSession};
 
 /// The store of all sessions, which is created when the first one has to be persisted.
 pub(super) struct LazyStore {
@@ -59,6 +59,7 @@ pub(super) struct Stored {
     /// Whether the will is being published, and only remains in case the gateway fails first.
     pub(super) is_will_under_way: bool,
     pub(super) pace: SubscriberPace,
+    pub(super) repeatable: Repeatable,
 }
 
 impl Stored {
@@ -75,6 +76,7 @@ impl Stored {
             will_writer: None,
             is_will_under_way: false,
             pace: SubscriberPace::default(),
+            repeatable: Repeatable::default(),
         }
     }
 
@@ -108,6 +110,13 @@ impl Stored {
     pub(super) fn supersede(&self, deliveries: &[Delivery]) {
         if let Some(writer) = &self.writer {
             deliveries.iter().for_each(|delivery| writer.superseded(delivery.number));
+        }
+    }
+
+    /// Records that the client gets a QoS 0 message.
+    pub(super) fn sent_unstored(&mut self, topic: &Name) {
+        if let Some(writer) = &self.writer {
+            writer.sent_unstored(topic, &mut self.repeatable);
         }
     }
 

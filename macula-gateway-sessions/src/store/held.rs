@@ -40,17 +40,20 @@ impl Shared {
 
     /// Deletes a completed delivery, and returns it if it had not been written yet. Otherwise, `urgency` applies.
     pub(in crate::store) fn complete(&self, key: DeliveryKey, urgency: Urgency) -> Option<Queued> {
-        self.change_with(Urgency::None, |pending| {
-            let Some(at) = pending.held.iter().position(|held| held.key == key) else {
-                let unwritten = pending.take(key);
-                if pending.queues.contains_key(&key) {
-                    pending.urgency = pending.urgency.max(urgency);
-                }
-                return unwritten;
-            };
-            self.unheld.notify_waiters();
-            pending.held.remove(at).map(|held| held.queued)
-        })
+        self.change_with(Urgency::None, |pending| self.remove(pending, key, urgency))
+    }
+
+    /// Like [`complete`](Self::complete), for a caller that has locked the batch.
+    pub(super) fn remove(&self, pending: &mut Pending, key: DeliveryKey, urgency: Urgency) -> Option<Queued> {
+        let Some(at) = pending.held.iter().position(|held| held.key == key) else {
+            let unwritten = pending.take(key);
+            if pending.queues.contains_key(&key) {
+                pending.urgency = pending.urgency.max(urgency);
+            }
+            return unwritten;
+        };
+        self.unheld.notify_waiters();
+        pending.held.remove(at).map(|held| held.queued)
     }
 
     /// Like [`written`](Self::written) for the changes up to `time`, but lets held deliveries wait for their clients.

@@ -37,9 +37,13 @@ use macula_proto::erase::boxed;
 mod full_disk;
 #[path = "held.rs"]
 mod held;
+#[path = "repeats.rs"]
+mod repeats;
 #[cfg(feature = "testing")]
 #[path = "simulated.rs"]
 mod simulated;
+
+pub(crate) use repeats::Repeatable;
 
 /// Time to collect further changes before a write. Messages that clients acknowledge meanwhile need not be
 /// written.
@@ -81,6 +85,8 @@ pub(super) struct Shared {
     is_simulated: bool,
     /// Number of the last batch that was written or has failed.
     done: watch::Sender<u64>,
+    /// Like `done`, without the batches that were skipped because they had become empty.
+    last_attempt: AtomicU64,
     /// Whether that batch has failed.
     has_failed: AtomicBool,
     /// Number of batches that have failed.
@@ -139,6 +145,8 @@ pub(super) struct Pending {
     pub(super) is_progress_due: bool,
     /// Messages that are acknowledged to their publishers when they are dropped.
     pub(super) promised: Vec<Message>,
+    /// Delivered messages that have followed [repeatable](repeats) ones. They are acknowledged even if the write fails.
+    followers: Vec<Message>,
     is_closing: bool,
     /// Whether anything was recorded since the last batch began, apart from what that batch has left.
     has_news: bool,
@@ -390,6 +398,7 @@ impl Shared {
     fn put(&self, writer: &mut Writer, mut batch: Pending) {
         let number = batch.number;
         let waiters = batch.take_waiters();
+        let followers = mem::take(&mut batch.followers);
         let written = writer.write_if_room(&mut batch);
         writer.log_transition(written.as_ref().err());
         *self.failure.lock() = written.as_ref().err().map(OpenError::to_string);
@@ -406,6 +415,8 @@ impl Shared {
                 pages
             }
         };
+        self.last_attempt.store(number, Relaxed);
+        drop(followers);
         for (session, page) in pages {
             session.upgrade().inspect(|session| session.unspill(page));
         }
@@ -451,6 +462,7 @@ impl Pending {
             && seen.is_empty()
             && done.is_empty()
             && promised.is_empty()
+            && self.followers.is_empty()
     }
 
     /// Returns this batch, and starts the next one.

@@ -21,6 +21,7 @@ mod policy;
 mod probe;
 mod properties;
 mod readings;
+mod repeats;
 mod replacement;
 mod restarts;
 mod retirement;

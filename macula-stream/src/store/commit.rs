@@ -77,6 +77,9 @@ impl Ledger {
         if is_synced || !self.buffer.writes.is_empty() {
             self.release_held();
         }
+        if is_synced {
+            self.begin_sync();
+        }
         let writes = mem::take(&mut self.buffer.writes);
         let mark = self.buffer.logged;
         (is_synced || !writes.is_empty()).then_some(Commit { writes, is_synced, obsolete, compaction, mark })
@@ -88,6 +91,7 @@ impl Ledger {
         self.buffer.written = mark;
         if is_synced {
             self.buffer.synced = mark;
+            self.synced_queues.end_sync();
         }
         self.buffer.evict(|_| false);
     }

@@ -17,6 +17,7 @@ use super::record::{
     MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
     Tally,
 };
+use super::repeats::SyncedQueues;
 use super::space::{Refusal, Space};
 use crate::config::Limits;
 use crate::drop_reason::DropReason;
@@ -50,6 +51,7 @@ pub(crate) struct Ledger {
     pub(super) held: HeldEntries,
     /// Index of the last entry that was logged without being held first.
     pub(super) last_unheld: u64,
+    pub(super) synced_queues: SyncedQueues,
     pub(super) limits: Limits,
     pub(crate) run: u64,
     /// Total size of all segments.
@@ -100,8 +102,9 @@ impl Ledger {
                 unlogged_finals.push(*id);
             }
         }
-        Self {
+        let mut ledger = Self {
             buffer: Buffer::new(state.last_index),
+            synced_queues: SyncedQueues::default(),
             held: HeldEntries::default(),
             last_unheld: state.last_index,
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
@@ -123,7 +126,10 @@ impl Ledger {
             additions: None,
             recent_ids,
             metrics,
-        }
+        };
+        ledger.begin_sync();
+        ledger.synced_queues.end_sync();
+        ledger
     }
 
     pub(crate) fn reader(&self, id: ReaderId) -> Option<&Reader> {

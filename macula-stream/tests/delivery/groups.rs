@@ -152,3 +152,35 @@ async fn subscription_with_the_name_of_a_group_backlog_does_not_take_it() {
     let _ = timeout(MINUTE, redelivering).await;
     assert_eq!(taken.try_recv().unwrap(), "jobs.a");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_power_cut_does_not_repeat_a_backlog_after_a_message_that_has_bypassed_it() {
+    for seed in 0..8 {
+        let mut mesh = Mesh::new(seed);
+        let [proxy, publisher] = [1, 2].map(|n| mesh.start(n));
+        mesh.connect(1, 2).await;
+        proxy.set_proxy_groups(&Realm::default(), &[group("lamp")]).await.unwrap();
+        store(&publisher, "lamp.on").await;
+        let _ = timeout(Duration::from_millis(100), publisher.redeliver(|_| ready(true))).await;
+        assert_eq!(queued(&publisher, "lamp"), Some(0));
+
+        publish(&publisher, "lamp.off", "").await.unwrap();
+        mesh.cut_power(2).await;
+        assert_eq!(queued(&mesh.start(2), "lamp"), Some(0), "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_proxy_learns_which_messages_a_power_cut_would_repeat() {
+    let mut mesh = Mesh::new(1);
+    let node = mesh.start(1);
+    node.set_proxy_patterns(&Realm::default(), &["lamp".parse().unwrap()]).await.unwrap();
+    let mut subscription = node.attach_proxy(&Realm::default()).unwrap();
+    assert_eq!(node.repeatable_proxy_sequence(), 0);
+    // Nothing takes the message, so it is synced.
+    publish(&node, "lamp", "on").await.unwrap();
+    assert_eq!(next(&mut subscription).await, "on");
+    assert_eq!(node.repeatable_proxy_sequence(), 1);
+    subscription.commit().await.unwrap();
+    assert_eq!(node.repeatable_proxy_sequence(), 0);
+}

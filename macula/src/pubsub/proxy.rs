@@ -248,6 +248,12 @@ impl Proxy<'_> {
         self.node.inner.core.durable.claims_granted().await;
     }
 
+    /// Returns the sequence number of the last message that the proxy's subscription would deliver again after a power cut,
+    /// or 0 if there is none.
+    pub fn repeatable_sequence(self) -> u64 {
+        self.node.inner.core.durable.repeatable_proxy_sequence()
+    }
+
     /// Returns whether this node collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(self) -> bool {
         self.node.inner.core.durable.is_replacement(&self.node.realm())

@@ -37,6 +37,12 @@ fn a_server_and_its_sites_keep_their_guarantees() {
 }
 
 #[test]
+fn a_backlog_that_is_repeated_without_a_later_message_is_found() {
+    let run = torture(&["deployment", "--seeds=1..4", "--seconds=18", "--plant=delete-late"]);
+    assert!(run.status.success() && printed(&run).contains("Stale"), "{}", printed(&run));
+}
+
+#[test]
 fn a_restored_server_recovers_from_a_full_disk_and_from_a_slow_clock() {
     for seeds in ["--seeds=25037..25038", "--seeds=28205..28206"] {
         let run = torture(&["deployment", seeds, "--no-shrink"]);

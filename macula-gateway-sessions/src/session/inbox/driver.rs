@@ -387,6 +387,7 @@ impl Inbox {
     async fn acknowledge(&self, mut unwritten: mpsc::Receiver<Unwritten>) {
         let mut next_pause_write = Instant::now();
         let mut queued_at = None;
+        let mut unrepeatable = 0;
         while let Some(first) = unwritten.recv().await {
             let mut batches = vec![first];
             self.defer(&mut batches, &mut unwritten, &mut next_pause_write).await;
@@ -400,8 +401,24 @@ impl Inbox {
             {
                 sleep(RETRY_DELAY).await;
             }
+            self.end_repeats(&batches, &mut unrepeatable).await;
             self.deferred.store(0, Relaxed);
             batches.iter_mut().for_each(|batch| batch.messages.clear());
+        }
+    }
+
+    /// Stores the sessions' progress if a power cut would repeat earlier messages of the subscription, but not this node's own
+    /// in `batches`, which are never written. `unrepeatable` is the sequence number up to which that has been done.
+    async fn end_repeats(&self, batches: &[Unwritten], unrepeatable: &mut u64) {
+        let node = self.host.node();
+        let mut messages = batches.iter().flat_map(|batch| &batch.messages);
+        let Some(own) = messages.rfind(|message| message.publisher == node.node_id()) else { return };
+        let repeatable = node.operator().proxy().repeatable_sequence();
+        if let Some(store) =
+            self.host.store().filter(|_| (*unrepeatable + 1..own.sequence).contains(&repeatable))
+        {
+            store.end_repeats().await;
+            *unrepeatable = repeatable;
         }
     }
 

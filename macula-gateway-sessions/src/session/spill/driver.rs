@@ -239,6 +239,7 @@ impl Session {
             state.queue.remember().forget_inventory();
         }
         state.spill.consume(consumed, &writer);
+        writer.unspilled(&mut state.stored.repeatable);
         let remaining = state.spill.messages();
         state.queue.remember().unspilled(remaining);
         state.spill.cursor.refill_at = Some(if is_full { state.queue.len() / 2 } else { usize::MAX });

@@ -30,6 +30,8 @@ pub(super) enum PlantedBug {
     RetireOther,
     /// A restored node does not report its losses
     HideLosses,
+    /// Gateways delete a delivered backlog only after later messages
+    DeleteLate,
 }
 
 impl PlantedBug {
@@ -45,6 +47,7 @@ impl PlantedBug {
             Self::WrongScope => &[Replace],
             Self::RetireOther => &[Retire],
             Self::HideLosses => &[Restore],
+            Self::DeleteLate => &[CrashAfterBacklog],
         }
     }
 }

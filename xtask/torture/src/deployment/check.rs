@@ -2,6 +2,7 @@
 
 mod delivery;
 mod local;
+mod repeats;
 mod retained;
 mod timeline;
 mod times;
@@ -24,6 +25,8 @@ enum Violation {
     /// A loss that the manual allows is missing from `health`.
     Unreported,
     Duplicate,
+    /// A message was repeated without a later one.
+    Stale,
     Order,
     /// A will was published for a client that had not vanished.
     Will,
@@ -56,7 +59,9 @@ pub(super) fn all(history: &History) -> Report {
 /// Returns whether there is a violation that more time could still repair.
 pub(super) fn is_incomplete(history: &History) -> bool {
     let violations = Findings::of(history).violations;
-    [Violation::Lost, Violation::Unreported, Violation::Retained].iter().any(|it| violations.contains_key(it))
+    [Violation::Lost, Violation::Unreported, Violation::Stale, Violation::Retained]
+        .iter()
+        .any(|it| violations.contains_key(it))
 }
 
 impl<'a> Findings<'a> {

@@ -31,6 +31,9 @@ const IN_FLIGHT_MAX: usize = 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
+/// Length of the hub's connections while its site is busy.
+const BUSY_STAY: Duration = Duration::from_secs(3);
+
 /// Silence after which a new subscription has all its retained values.
 const RETAINED_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -121,7 +124,8 @@ impl Client {
         let will = (self.role == Role::Sensor).then(|| self.new_message(self.site(), Topic::Status));
         let mut probe = self.open(stream, will).await?;
         let stay = if self.role == Role::Valve { 2_000..8_000 } else { 10_000..120_000 };
-        let leaves_at = Instant::now() + self.millis(stay);
+        let opened_at = Instant::now();
+        let leaves_at = opened_at + self.millis(stay);
         let mut acts_at = Instant::now() + self.millis(0..2_000);
         loop {
             tokio::select! {
@@ -131,11 +135,13 @@ impl Client {
                     self.receive(&mut probe, &packet).await?;
                 }
                 () = sleep_until(acts_at), if !self.world.is_draining.get() => {
-                    if acts_at >= leaves_at {
+                    let is_restless = self.role == Role::Hub && self.is_busy();
+                    if acts_at >= leaves_at || (is_restless && acts_at >= opened_at + BUSY_STAY) {
                         return self.leave(probe, will).await;
                     }
                     self.publish_next(&mut probe).await?;
-                    let pause = if self.rng.random_bool(0.2) { 0..50 } else { 500..6_000 };
+                    let usual = if self.is_busy() { 50..500 } else { 500..6_000 };
+                    let pause = if self.rng.random_bool(0.2) { 0..50 } else { usual };
                     acts_at = Instant::now() + self.millis(pause);
                 }
             }
@@ -312,6 +318,10 @@ impl Client {
 
     fn site(&self) -> SiteIndex {
         self.world.hosts[self.host].place.site
+    }
+
+    fn is_busy(&self) -> bool {
+        self.world.hosts.iter().any(|host| host.place.site == self.site() && host.rushes.get() > 0)
     }
 
     fn millis(&mut self, range: Range<u64>) -> Duration {

@@ -1,5 +1,7 @@
 //! Injects and repairs the planned faults, and records the conditions that they cause.
 
+mod staged;
+
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -76,6 +78,7 @@ impl Injection {
             Replace => self.replace().await?,
             Retire => self.retire().await?,
             Restore => self.restore().await?,
+            CrashAfterBacklog => self.crash_after_backlog().await?,
         }
         Some(())
     }

@@ -39,6 +39,8 @@ pub(super) struct Host {
     pub(super) place: Place,
     /// The ids of all nodes that have run here, oldest first.
     pub(super) ids: RefCell<Vec<NodeId>>,
+    /// Number of faults that make the clients of its site busy: the sensor publishes fast, and the hub reconnects often.
+    pub(super) rushes: Cell<u32>,
     network: MemoryUdp,
     directory: TempDir,
     /// Each process has its own copy of the data directory, since a frozen one keeps its locks.
@@ -66,6 +68,7 @@ impl Host {
         Self {
             place,
             ids: RefCell::default(),
+            rushes: Cell::new(0),
             network,
             directory,
             incarnation: Cell::new(0),

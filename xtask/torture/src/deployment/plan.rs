@@ -9,6 +9,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::history::{CLOUD, HostIndex, Place, SERVER};
 
+/// Share of the runs that have a certain staged fault besides their random ones.
+const STAGED_SHARE: f64 = 0.3;
+
 /// Average time between the beginnings of two faults.
 const FAULT_INTERVAL: Duration = Duration::from_secs(6);
 
@@ -44,6 +47,15 @@ pub(super) enum DeploymentFault {
     Retire,
     /// A node is restored from a backup
     Restore,
+    /// A site crashes just after its hub has got a backlog and a newer message
+    CrashAfterBacklog,
+}
+
+impl DeploymentFault {
+    /// Returns whether it stages a coincidence that random faults would rarely produce.
+    const fn is_staged(self) -> bool {
+        matches!(self, Self::CrashAfterBacklog)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -73,17 +85,30 @@ impl Plan {
                 plan.places.push(Place { site, number, has_clock: site == CLOUD || rng.random() });
             }
         }
+        let (staged, random): (Vec<DeploymentFault>, Vec<_>) =
+            kinds.iter().partition(|kind| kind.is_staged());
         // Some kinds hide the effects of others, so each run omits most.
         let count = rng.random_range(3..8);
-        let kinds: Vec<_> = kinds.sample(&mut rng, count).copied().collect();
-        for number in 0..duration.div_duration_f64(FAULT_INTERVAL).ceil() as usize {
-            let kind = *kinds.choose(&mut rng).expect("there is a kind of fault");
-            let Some(host) = plan.choose_host(kind, &mut rng) else { continue };
-            let start = duration.mul_f64(rng.random());
-            let length = Duration::from_millis(rng.random_range(1_000..40_000));
-            plan.faults.push(PlannedFault { number, kind, host, start, length, seed: rng.random() });
+        let random: Vec<_> = random.sample(&mut rng, count).copied().collect();
+        let random_faults = duration.div_duration_f64(FAULT_INTERVAL).ceil() as usize;
+        for number in 0..random_faults {
+            if let Some(kind) = random.choose(&mut rng).or_else(|| staged.choose(&mut rng)) {
+                plan.add(number, *kind, &mut rng);
+            }
+        }
+        for (number, kind) in (random_faults..).zip(staged) {
+            if rng.random_bool(STAGED_SHARE) {
+                plan.add(number, kind, &mut rng);
+            }
         }
         plan
+    }
+
+    fn add(&mut self, number: usize, kind: DeploymentFault, rng: &mut StdRng) {
+        let Some(host) = self.choose_host(kind, rng) else { return };
+        let start = self.duration.mul_f64(rng.random());
+        let length = Duration::from_millis(rng.random_range(1_000..40_000));
+        self.faults.push(PlannedFault { number, kind, host, start, length, seed: rng.random() });
     }
 
     pub(super) fn sites(&self) -> usize {
@@ -99,6 +124,11 @@ impl Plan {
         use DeploymentFault::*;
         let is_eligible = |host: &HostIndex| match kind {
             Cut | Slow | Lossy | Flap | Replace => self.places[*host].site != CLOUD,
+            // The hub uses the last gateway of its site.
+            CrashAfterBacklog => {
+                let site = self.places[*host].site;
+                site != CLOUD && self.places.get(host + 1).is_none_or(|next| next.site != site)
+            }
             Join | Retire => {
                 self.places[*host].site > 1
                     && !self.faults.iter().any(|it| it.kind == kind && it.host == *host)

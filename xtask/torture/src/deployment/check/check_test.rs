@@ -85,12 +85,27 @@ fn a_restore_must_report_its_losses() {
 #[test]
 fn a_duplicate_needs_a_recent_crash_of_its_gateway() {
     let mut history = history(Role::Backend, SERVER, Topic::Reading);
-    let again = Delivery { at: at(200), ..history.clients[CONSUMER].deliveries[0].clone() };
+    let again = Delivery { at: at(200), ..history.clients[CONSUMER].deliveries[1].clone() };
     history.clients[CONSUMER].deliveries.push(again);
     assert_eq!(violations(&mut history, &[(SERVER, Condition::Crashed, 110..120)]), []);
     assert_eq!(violations(&mut history, &[(SERVER, Condition::Crashed, 150..160)]), [Duplicate]);
     assert_eq!(violations(&mut history, &[(SERVER, Condition::Stopped, 110..120)]), [Duplicate]);
     assert_eq!(violations(&mut history, &[(SHOP, Condition::Crashed, 110..120)]), [Duplicate]);
+}
+
+#[test]
+fn a_message_is_repeated_only_with_those_that_followed_it() {
+    let mut history = history(Role::Hub, SHOP, Topic::Reading);
+    let [on, off] =
+        [0, 1].map(|it| Delivery { at: at(120), ..history.clients[CONSUMER].deliveries[it].clone() });
+    let crash = || (SHOP, Condition::Crashed, 110..120);
+    history.clients[CONSUMER].deliveries.push(on);
+    assert_eq!(violations(&mut history, &[crash()]), [Stale]);
+    assert_eq!(violations(&mut history, &[crash(), (SHOP, Condition::FullDisk, 90..115)]), []);
+    assert_eq!(violations(&mut history, &[crash(), (VAN, Condition::FullDisk, 90..115)]), [Stale]);
+    assert_eq!(violations(&mut history, &[crash(), (SHOP, Condition::FullDisk, 90..102)]), [Stale]);
+    history.clients[CONSUMER].deliveries.push(off);
+    assert_eq!(violations(&mut history, &[crash()]), []);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Findings, Violation};
+use super::{Findings, Violation, repeats};
 use crate::deployment::history::{
     ClientRecord, Condition, Delivery, Ending, History, LIFETIME, Message, MessageIndex, ReportedLoss, Role,
     Topic,
@@ -26,7 +26,7 @@ pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
     let history = findings.history;
     let mut received = BTreeMap::new();
     let mut newest = BTreeMap::new();
-    for delivery in &client.deliveries {
+    for (at, delivery) in client.deliveries.iter().enumerate() {
         let index = delivery.message;
         let message = &history.messages[index];
         let topic = message.topic.name(message.site, history.places[client.host].site);
@@ -36,7 +36,10 @@ pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
             continue;
         } else if let Some(previous) = received.insert(index, delivery.at) {
             match repetition_excuse(history, client, delivery, previous) {
-                Some(limit) => findings.excuse(limit),
+                Some(limit) => {
+                    findings.excuse(limit);
+                    repeats::check(findings, client, at);
+                }
                 None => {
                     let what = format!("got at {previous:.2?} and {:.2?}", delivery.at);
                     findings.blame(Violation::Duplicate, client, &what, index);
