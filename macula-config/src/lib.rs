@@ -48,6 +48,7 @@ mod gateway;
 mod guard;
 mod hint;
 mod ineffective;
+mod machine;
 pub mod policy;
 mod saved;
 mod schema;
@@ -59,6 +60,7 @@ mod value;
 pub use config::{Config, Entry};
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use ineffective::IneffectiveSetting;
+pub use machine::Machine;
 pub use schema::field::{
     Anonymous, ClockSetting, ForwardedHeader, GroupTiming, ListenerKind, LogFormat, NameSource,
     NodeIdSetting, RemoteAdmin, RoutingStrategy, TopicSpelling, WhenFull,

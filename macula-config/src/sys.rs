@@ -36,6 +36,9 @@ pub(crate) const SERIAL_FILES: &[&str] = &[
     "/sys/class/dmi/id/product_serial",
 ];
 
+/// The directory that has an entry for each network adapter on Linux.
+pub(crate) const ADAPTERS_DIR: &str = "/sys/class/net";
+
 /// An exclusive lock on a file that other processes can still read.
 ///
 /// The operating system releases the lock when the file is closed, even if the process is killed.

@@ -192,8 +192,8 @@ fn to_api(node: &Node, backlog: Backlog) -> api::Backlog {
         node_name: node
             .operator()
             .name_of(&backlog.owner)
-            .map(|name| name.to_string())
-            .or(backlog.owner_name),
+            .or_else(|| node.operator().mesh().label_with(&backlog.owner, backlog.owner_name.as_deref()?))
+            .map(|name| name.to_string()),
         local: backlog.is_local,
         patterns: backlog
             .patterns

@@ -1,9 +1,10 @@
 //! Handlers for the member list and the node's tags.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use macula::Node;
 use macula::membership::{Event, EventError};
+use macula::{Node, NodeId};
 use macula_proto::sort::CollectTree as _;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -34,18 +35,22 @@ pub(crate) async fn members(
     }
     let paths = NodePaths::new(node);
     let rows = members.iter().map(|member| paths.attach(&member.id(), to_api(node, member)));
-    let mut names = names_of(node);
+    let mut names = as_text(node.operator().names());
     let named = rows.map(|row| api::Named { name: names.remove(&row.row.id), row });
     json(named.collect())
 }
 
 /// Returns the members' self-assigned names by id.
 pub(crate) async fn names(request: Request) -> Document<BTreeMap<String, String>> {
-    json(names_of(&request.node))
+    json(as_text(request.node.operator().names()))
 }
 
-fn names_of(node: &Node) -> BTreeMap<String, String> {
-    node.operator().names().into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect_tree()
+pub(crate) async fn labels(request: Request) -> Document<BTreeMap<String, String>> {
+    json(as_text(request.node.operator().mesh().labels()))
+}
+
+fn as_text(names: BTreeMap<NodeId, Arc<str>>) -> BTreeMap<String, String> {
+    names.into_iter().map(|(id, name)| (id.to_string(), name.to_string())).collect_tree()
 }
 
 fn present(node: &Node) -> Vec<api::Member> {
@@ -68,6 +73,9 @@ pub(crate) async fn events(request: Request) -> Stream<api::Named<MemberLine>> {
                     // one.
                     let name = events
                         .name()
+                        .filter(|name| {
+                            node.operator().mesh().label_with(&member.id(), name).as_ref() == Some(name)
+                        })
                         .or_else(|| node.operator().name_of(&member.id()))
                         .map(|name| name.to_string());
                     if let Some(event) = named(&event, to_api(&node, member)) {

@@ -152,6 +152,12 @@ fn members_routes() -> Vec<Route> {
         get("/v1/sites/{site}/devices", VIEWER, sites::devices, "Asks a site for its clients' activity."),
         post("/v1/sites/{site}/retire", OPERATOR, sites::retire, "Retires a site, given by name or id."),
         get("/v1/names", VIEWER, members::names, "Returns the members' names by id."),
+        get(
+            "/v1/labels",
+            VIEWER,
+            members::labels,
+            "Returns each node's certified scope, or else its name, by id.",
+        ),
         get("/v1/tags", VIEWER, members::tags, "Returns the node's tags."),
         patch("/v1/tags", OPERATOR, members::change_tags, "Changes the node's tags."),
         get("/v1/peers", VIEWER, node::peers, "Lists open connections."),

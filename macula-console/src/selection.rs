@@ -5,6 +5,7 @@
 //! 3. A text of four characters or more that is both a name and another node's id prefix is ambiguous. Nodes choose their
 //!    own names, so this could be impersonation.
 //! 4. A shorter prefix may be a mistyped name, so the caller is told about it.
+//! 5. A certified scope is a name too. In any letter case, it wins over the names that nodes have chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -30,6 +31,8 @@ pub type Candidates = BTreeMap<String, Candidate>;
 pub struct Candidate {
     /// The node's last known name.
     pub name: Option<String>,
+    /// The scope in the node's certificate.
+    pub scope: Option<String>,
     /// The state that errors show, such as `alive`. Empty if it is unknown.
     pub state: String,
     /// Whether the node is only remembered, so that it yields to any other match, such as its replacement.
@@ -44,7 +47,7 @@ pub struct Candidate {
 pub struct Selected {
     /// The full id.
     pub id: String,
-    /// The node's last known name.
+    /// The node's scope, or else its last known name.
     pub name: Option<String>,
     /// The names of other nodes that differ from this one's only in letter case.
     pub similar_names: BTreeSet<String>,
@@ -102,12 +105,18 @@ pub fn select(text: &str, candidates: &Candidates) -> Result<Selected, Selection
     }
 }
 
+impl Candidate {
+    fn label(&self) -> Option<&String> {
+        self.scope.as_ref().or(self.name.as_ref())
+    }
+}
+
 impl Selected {
     fn new(id: String, candidates: &Candidates) -> Self {
-        let name = candidates.get(&id).and_then(|node| node.name.clone());
+        let name = candidates.get(&id).and_then(Candidate::label).cloned();
         let is_similar =
             |other: &&String| name.as_ref().is_some_and(|it| it != *other && it.eq_ignore_ascii_case(other));
-        let names = candidates.values().filter(|node| !node.is_former).filter_map(|node| node.name.as_ref());
+        let names = candidates.values().filter(|node| !node.is_former).filter_map(Candidate::label);
         let similar_names = names.filter(is_similar).cloned().collect();
         Self { id, name, similar_names, short_prefix: None }
     }
@@ -129,21 +138,28 @@ fn trimmed(text: &str) -> &str {
 }
 
 fn by_name<'a>(text: &str, candidates: &'a Candidates) -> BTreeSet<&'a str> {
-    let mut named = matching(candidates, |_, node| node.name.as_deref() == Some(text));
+    let is_similar = |name: Option<&str>| name.is_some_and(|it| it.eq_ignore_ascii_case(text));
+    let is_scope = candidates.values().any(|node| !node.is_former && is_similar(node.scope.as_deref()));
+    let name_of = |node: &'a Candidate| match node.scope.as_deref() {
+        scope if is_scope || is_similar(scope) => scope,
+        _ => node.name.as_deref(),
+    };
+    let mut named = matching(candidates, |_, node| name_of(node) == Some(text));
     if named.is_empty() {
-        named = matching(candidates, |_, node| {
-            node.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(text))
-        });
+        named = matching(candidates, |_, node| is_similar(name_of(node)));
     }
     // Names that differ in case belong to different sites, of which none is preferred.
-    let spellings: BTreeSet<&Option<String>> = named.iter().map(|id| &candidates[*id].name).collect_tree();
+    let spellings: BTreeSet<&str> = named.iter().filter_map(|id| name_of(&candidates[*id])).collect_tree();
     let preferred: BTreeSet<&str> =
         named.iter().copied().filter(|id| candidates[*id].is_preferred).collect_tree();
     if spellings.len() == 1 && preferred.len() == 1 { preferred } else { named }
 }
 
 /// Returns the ids of the nodes that match. Former nodes count only if no other node does.
-fn matching(candidates: &Candidates, is_match: impl Fn(&str, &Candidate) -> bool) -> BTreeSet<&str> {
+fn matching<'a>(
+    candidates: &'a Candidates,
+    is_match: impl Fn(&str, &'a Candidate) -> bool,
+) -> BTreeSet<&'a str> {
     let mut found: Vec<_> = candidates.iter().filter(|(id, node)| is_match(id, node)).collect();
     if found.iter().any(|(_, node)| !node.is_former) {
         found.retain(|(_, node)| !node.is_former);
@@ -153,9 +169,9 @@ fn matching(candidates: &Candidates, is_match: impl Fn(&str, &Candidate) -> bool
 
 fn ambiguity(text: &str, found: &BTreeSet<&str>, candidates: &Candidates) -> SelectionError {
     let describe = |id: &&str| {
-        let Candidate { name, state, .. } = &candidates[*id];
+        let node @ Candidate { state, .. } = &candidates[*id];
         let name =
-            name.as_ref().filter(|name| *name != text).map(|name| format!(" {name}")).unwrap_or_default();
+            node.label().filter(|name| *name != text).map(|name| format!(" {name}")).unwrap_or_default();
         let state = if state.is_empty() { String::new() } else { format!(" ({state})") };
         format!("{id}{name}{state}")
     };
@@ -175,6 +191,7 @@ mod tests {
         let candidate = |&(id, name, state): &(&str, &str, &str)| {
             let node = Candidate {
                 name: (!name.is_empty()).then(|| name.into()),
+                scope: None,
                 state: state.into(),
                 is_former: state == "retired",
                 is_preferred: state == "alive",
@@ -225,6 +242,20 @@ mod tests {
         assert_eq!(chosen("core", &nodes).unwrap_err(), "`core` matches 2 nodes: b1 (missing), b2");
         assert_eq!(chosen("van", &nodes).unwrap(), "c2");
         assert!(chosen("edg", &nodes).is_err(), "names do not match by prefix");
+    }
+
+    #[test]
+    fn scope_wins_over_a_chosen_name_in_any_case() {
+        let mut nodes =
+            nodes(&[("one", "SHOP", "alive"), ("two", "", "missing"), ("three", "till", "alive")]);
+        for (id, scope) in [("one", "van"), ("two", "shop"), ("three", "kiosk")] {
+            nodes.get_mut(id).unwrap().scope = Some(scope.into());
+        }
+        for (text, expected) in
+            [("shop", "shop (two)"), ("SHOP", "shop (two)"), ("van", "van (one)"), ("till", "kiosk (three)")]
+        {
+            assert_eq!(select(text, &nodes).unwrap().to_string(), expected);
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(crate) async fn devices(request: Request, Path(site): Path<String>) -> Docum
 pub(crate) async fn targets(request: Request) -> Document<Vec<api::ScrapeTarget>> {
     let host = text(&request.head.headers, "host").unwrap_or_default();
     let target = |site: Site| {
-        let name = site.name.unwrap_or_else(|| site.id.short());
+        let name = site.label().map_or_else(|| site.id.short(), String::from);
         let mut labels = BTreeMap::from([
             ("__metrics_path__".to_owned(), format!("{}{}/metrics", api::REMOTE_PREFIX, site.id)),
             ("instance".to_owned(), name),
@@ -101,7 +101,7 @@ pub(crate) async fn retire(
     });
     json(api::SiteRetired {
         id: id.to_string(),
-        name: operator.name_of(&id).map(|name| name.to_string()),
+        name: operator.mesh().label_of(&id).map(|name| name.to_string()),
         subscriptions: subscriptions.collect(),
         sessions: retired.sessions,
         session_messages: retired.session_messages,
@@ -116,12 +116,17 @@ fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> {
     let mut candidates = Candidates::new();
     // Retiring a site again completes a retirement that was interrupted.
     for id in operator.mesh().revoked() {
-        let name = operator.name_of(&id).map(|name| name.to_string());
+        let name = operator.mesh().label_of(&id).map(|name| name.to_string());
         let retired = Candidate { name, state: "retired".into(), is_former: true, ..Candidate::default() };
         candidates.insert(id.to_string(), retired);
     }
     for site in operator.known_sites() {
-        let listed = Candidate { name: site.name, state: site.state.to_string(), ..Candidate::default() };
+        let listed = Candidate {
+            name: site.name,
+            scope: site.scope,
+            state: site.state.to_string(),
+            ..Candidate::default()
+        };
         candidates.insert(site.id.to_string(), listed);
     }
     let failure = |error: SelectionError| match error {
@@ -150,6 +155,7 @@ fn to_api(node: &Node, site: Site) -> api::Site {
     api::Site {
         id: site.id.to_string(),
         name: site.name,
+        is_server: site.is_server,
         is_self,
         state: site.state.to_string(),
         last_seen_ms: site.last_seen.map(|at| at.0),
@@ -169,7 +175,7 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         clients: report.map(|report| report.clients),
         lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
-        scope: node.operator().mesh().scope_of(&site.id),
+        scope: site.scope,
         last_message_ms: report.and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?)),
         settings: None,
         settings_problem: None,

@@ -207,7 +207,7 @@ fn step(step: TraceStep) -> api::TraceStep {
 fn row(node: &Node, traced: TracedNode) -> api::TraceNode {
     api::TraceNode {
         id: traced.id.to_string(),
-        name: node.operator().name_of(&traced.id).map(|name| name.to_string()),
+        name: node.operator().mesh().label_of(&traced.id).map(|name| name.to_string()),
         is_self: traced.id == node.node_id(),
         rtt_us: traced.rtt.map(micros),
         note: match traced.answer {

@@ -33,7 +33,7 @@ function drawContact() {
   drawMenu(here().page || pages[0].name, status);
   document.body.classList.toggle('lost', isLost);
   if (!isLost) return draw(banner);
-  const title = status ? `Lost contact with ${status.name}` : `The ${site ? 'site' : 'node'} is not responding`;
+  const title = status ? `Lost contact with ${status.label ?? status.name}` : `The ${site ? 'site' : 'node'} is not responding`;
   const siteAdvice = site ? `${contact.error?.message ?? 'no answer'}. Retrying every few seconds.` : undefined;
   const advice = siteAdvice ?? contact.error?.hint ?? 'Retrying every few seconds. On its host, run `macula_ctl nodes` to check that the node is running, or `macula_ctl console` to reopen this page if its port has changed.';
   draw(banner, icon('warning'), h('div', {},
@@ -41,8 +41,8 @@ function drawContact() {
 }
 
 function drawTitle() {
-  document.title = [heading.textContent, status?.name ?? 'Macula'].join(' · ');
-  draw(nodeName, status?.name ?? 'Macula');
+  document.title = [heading.textContent, status?.label ?? status?.name ?? 'Macula'].join(' · ');
+  draw(nodeName, status?.label ?? status?.name ?? 'Macula');
   drawSiteNotice(status);
 }
 

@@ -61,6 +61,8 @@ export interface Task {
 /** The only row of the live view `node`. */
 export interface Status {
   name: string;
+  /** The certified scope, or else the name that other nodes see. Only the live view has it. */
+  label?: string;
   id: string;
   version: string;
   pid: number;
@@ -192,6 +194,9 @@ export interface MeshLink {
 export interface Member {
   id: string;
   name?: string;
+  /** The certified scope, or else the name. */
+  label?: string;
+  scope?: string;
   addrs: string[];
   state: 'alive' | 'suspect' | 'dead' | 'left';
   since_ms: number;
@@ -581,6 +586,7 @@ export interface FleetSite {
   settings?: 'pending' | 'current' | 'refused' | 'rolled_back' | null;
   settings_problem?: string | null;
   is_being_replaced?: boolean;
+  is_server?: boolean;
   /** Never set in the live view. */
   error: string | null;
 }

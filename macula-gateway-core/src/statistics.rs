@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use macula::Name;
+use macula::sites::SiteStatus;
 use macula_gateway_clients::metrics::Protocol;
 use macula_mqtt::topics;
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ pub struct Statistics {
 struct Sampler {
     latest: Option<(Instant, Sample)>,
     loads: BTreeMap<&'static str, Load>,
+    /// The topics of the latest sample that repeat another one.
+    aliases: Vec<Name>,
 }
 
 /// Exponential moving averages of a counter's increase per minute.
@@ -99,7 +102,11 @@ impl Statistics {
             }
         }
         values.iter_mut().for_each(|(name, _)| name.insert_str(0, "broker/"));
-        for (site, status) in hub.node.operator().site_statuses() {
+        let statuses = hub.node.operator().site_statuses();
+        let aliases = server_aliases(&hub.node, &statuses);
+        sampler.aliases =
+            aliases.iter().filter_map(|(name, _)| topics::name(&format!("$SYS/sites/{name}")).ok()).collect();
+        for (site, status) in statuses.iter().chain(&aliases) {
             values.push((format!("sites/{site}"), status.as_str().into()));
         }
         let sample: Sample = values
@@ -108,6 +115,11 @@ impl Statistics {
             .collect();
         sampler.latest = Some((Instant::now(), sample.clone()));
         sample
+    }
+
+    /// Returns whether a topic repeats another one under an earlier name, so that wildcards must not match it.
+    pub fn is_alias(&self, topic: &Name) -> bool {
+        self.sampler.lock().aliases.contains(topic)
     }
 
     fn counts(&self, hub: &Hub) -> BTreeMap<&'static str, u64> {
@@ -142,6 +154,19 @@ impl Statistics {
         counts.extend(memory.peak_bytes.map(|bytes| ("heap/maximum", bytes)));
         counts
     }
+}
+
+/// Returns the servers' statuses under the names that they had in 0.4.0: `node.name` for this node, and the id for another.
+fn server_aliases(node: &macula::Node, statuses: &[(String, SiteStatus)]) -> Vec<(String, SiteStatus)> {
+    let mesh = node.operator().mesh();
+    let status_of = |name: &str| statuses.iter().find(|(site, _)| site == name).map(|(_, status)| *status);
+    let mut servers = vec![(node.node_id(), node.name())];
+    if !statuses.is_empty() {
+        let holders = mesh.info().map(|info| info.holders).unwrap_or_default();
+        servers.extend(holders.into_iter().filter(|id| *id != node.node_id()).map(|id| (id, id.short())));
+    }
+    servers.retain(|(id, alias)| mesh.scope_of(id).is_none() && status_of(alias).is_none());
+    servers.into_iter().filter_map(|(id, alias)| Some((alias, status_of(&mesh.label_of(&id)?)?))).collect()
 }
 
 impl Load {

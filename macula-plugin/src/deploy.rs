@@ -219,6 +219,14 @@ pub(crate) async fn list(shared: &Shared) -> Result<Vec<PluginInfo>, PluginError
         reports = catalog::read_reports(node).await.map_err(mesh_error)?;
     }
     reports.insert(node.node_id().to_string(), shared.statuses());
+    for (id, report) in &mut reports {
+        let Ok(id) = id.parse::<macula::NodeId>() else { continue };
+        let mesh = node.operator().mesh();
+        for status in report.values_mut() {
+            let label = mesh.label_of(&id).or_else(|| mesh.label_with(&id, &status.node_name));
+            status.node_name = label.map_or_else(|| id.short(), |label| label.to_string());
+        }
+    }
     for plugin in &mut plugins {
         let statuses =
             reports.iter_mut().filter_map(|(id, report)| Some((id.clone(), report.remove(&plugin.name)?)));

@@ -34,7 +34,7 @@ impl Operator<'_> {
     }
 
     pub(crate) fn explain_refusal(self, member: NodeId, refusal: AdminRefusal) -> String {
-        let name = self.name_of(&member).map_or_else(|| member.short(), |name| name.to_string());
+        let name = self.node.inner.core.naming.display(member);
         match refusal {
             AdminRefusal::OpenMesh => {
                 "remote administration needs a closed mesh; see `macula_ctl mesh --help`".into()
@@ -50,7 +50,11 @@ impl Operator<'_> {
                 )
             }
             AdminRefusal::NoConsent(Consent::Off) => "its `admin.remote` is `off`".into(),
-            AdminRefusal::NoConsent(_) => format!("site {} may only be read remotely", self.node.name()),
+            AdminRefusal::NoConsent(_) => {
+                let label =
+                    self.mesh().label_of(&self.node.node_id()).unwrap_or_else(|| self.node.name().into());
+                format!("site {label} may only be read remotely")
+            }
             _ => format!("node {name} is revoked, or its certificate is not known"),
         }
     }
@@ -81,7 +85,7 @@ impl Operator<'_> {
     /// Reports a change that `member` has requested for `user` as the event `remote_change`. The texts must not contain
     /// secrets or line breaks.
     pub fn report_remote_change(self, member: NodeId, user: &str, request: &str, outcome: &str) {
-        let name = self.name_of(&member).unwrap_or_default();
+        let name = self.mesh().label_of(&member).unwrap_or_default();
         report!(
             self.node.inner.core.events,
             Info,

@@ -19,7 +19,7 @@ pub use macula_config::{
     AdminSection, Anonymous, AuthMethods, BootstrapSection, Change, ClockSetting, Config, ConfigError,
     ConfigErrors, DurableSection, Entry, FleetSection, ForwardSection, ForwardedHeader, GatewaySection,
     GroupTiming, IneffectiveSetting, IpRange, IpRangeError, KEYS, Key, Kind, ListenerKind, ListenerSetting,
-    LogFormat, LogSection, MembershipSection, NameSource, NodeIdSetting, NodeSection, Origin,
+    LogFormat, LogSection, Machine, MembershipSection, NameSource, NodeIdSetting, NodeSection, Origin,
     PlatformSection, PluginsSection, PubsubSection, QuicSection, Raw, RawConfig, RelaySection, RemoteAdmin,
     RoutingSection, RoutingStrategy, RpcSection, Rule, ScopeSection, Sections, SecuritySection,
     ServiceSetting, StateSection, SupervisionSection, Tag, TagError, TextError, TopicSpelling, TunnelSection,

@@ -13,8 +13,6 @@ mod inspector;
 mod metrics;
 
 pub use macula_diagnostics::events::{Layer, NodeEvent, NodeEvents, UnknownLayer};
-use macula_membership::names::Names;
-use macula_proto::NodeId;
 pub use macula_proto::Severity;
 pub use macula_transport::disk_writes;
 
@@ -60,9 +58,4 @@ impl Operator<'_> {
     pub fn link_traffic(self) -> LinkTraffic {
         self.node.inner.usage.links.clone()
     }
-}
-
-/// Returns a node's name, or its abbreviated id if the name is unknown.
-fn display_name(names: &Names, id: NodeId) -> String {
-    names.of(&id).map_or_else(|| id.short(), |name| name.to_string())
 }

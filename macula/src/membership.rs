@@ -21,17 +21,23 @@ use crate::node::wiring::tags::{KEY, to_map};
 impl Operator<'_> {
     /// Returns the names of the members that have one (`node.name`), including gone members that this node
     /// still remembers. Each member chooses its own name: two may have the same, and a name proves nothing.
+    ///
+    /// A member that claims the name of a server or of another certified site appears under its own scope, or not at all.
+    /// To show a member to a person, prefer its [label](crate::mesh::Mesh::label_of).
     pub fn names(self) -> BTreeMap<NodeId, Arc<str>> {
         let core = &self.node.inner.core;
-        core.names.all(&core.membership.members())
+        let mut names = core.names.all(&core.membership.members());
+        names.retain(|id, name| core.naming.checked(id, name).map(|checked| *name = checked).is_some());
+        names
     }
 
     /// Returns the [name](Self::names) of one member.
     pub fn name_of(self, id: &NodeId) -> Option<Arc<str>> {
-        self.node.inner.core.names.of(id)
+        let core = &self.node.inner.core;
+        core.naming.checked(id, &core.names.of(id)?)
     }
 
-    /// Adds the [name](Self::names) after each abbreviated node id in a message.
+    /// Adds the [label](crate::mesh::Mesh::label_of) after each abbreviated node id in a message.
     ///
     /// Errors identify nodes by id, because the layers that raise them know no names. Pass an error's text
     /// through this method before showing it to a person, as the admin API and the gateway do.
@@ -49,7 +55,7 @@ impl Operator<'_> {
     pub fn with_names(self, message: &str) -> String {
         let mut names = None;
         text::with_names(message, |least| {
-            let names = names.get_or_insert_with(|| self.names());
+            let names = names.get_or_insert_with(|| self.mesh().labels());
             names.range(least..).next().map(|(id, name)| (*id, name.clone()))
         })
     }

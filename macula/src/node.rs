@@ -8,6 +8,7 @@ pub(crate) mod core;
 mod handover;
 mod late_enrolment;
 pub(crate) mod lifetime;
+pub(crate) mod naming;
 mod options;
 mod plugins;
 mod reconfigure;

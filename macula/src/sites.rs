@@ -35,8 +35,12 @@ use crate::{Answer, Operator};
 pub struct Site {
     /// The node's id.
     pub id: NodeId,
-    /// The node's last known name. Two sites may have the same.
+    /// The last known [name](Operator::names) that the node has chosen. Two sites may have the same.
     pub name: Option<String>,
+    /// The scope in the node's certificate, even if that is revoked.
+    pub scope: Option<String>,
+    /// Whether the node holds the mesh's key and has no scope. Summaries do not count it as a site.
+    pub is_server: bool,
     /// Whether the node is a member at the moment.
     pub state: SiteState,
     /// The last time at which the node was alive, which is now if it is. `None` if it was never seen.
@@ -57,6 +61,13 @@ pub struct Site {
     pub report: Option<SiteReport>,
     /// The reason why a live site has not answered the current query.
     pub query_error: Option<SiteQueryError>,
+}
+
+impl Site {
+    /// Returns the name by which the node is shown and selected: its scope, or else its name.
+    pub fn label(&self) -> Option<&str> {
+        self.scope.as_deref().or(self.name.as_deref())
+    }
 }
 
 /// The state of a [`Site`].
@@ -108,7 +119,7 @@ impl BacklogSize {
 
 /// The list of sites.
 impl Operator<'_> {
-    /// Asks the live sites for their status, and lists all sites, sorted by name. Takes at most 8 s.
+    /// Asks the live sites for their status, and lists all sites, sorted by label. Takes at most 8 s.
     ///
     /// A site with a policy answers only nodes that have the right `admin`.
     ///
@@ -117,7 +128,7 @@ impl Operator<'_> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
     /// for site in node.operator().sites().await? {
-    ///     println!("{:?} is {}: {:?}", site.name, site.state, site.report.map(|report| report.health));
+    ///     println!("{:?} is {}: {:?}", site.label(), site.state, site.report.map(|report| report.health));
     /// }
     /// # Ok(())
     /// # }
@@ -158,7 +169,7 @@ impl Operator<'_> {
             }
         }
         macula_proto::sort::by(&mut sites, |a, b| {
-            (a.name.is_none(), &a.name).cmp(&(b.name.is_none(), &b.name))
+            (a.label().is_none(), a.label(), &a.name).cmp(&(b.label().is_none(), b.label(), &b.name))
         });
         sites
     }
@@ -166,6 +177,7 @@ impl Operator<'_> {
     /// Returns the sites with the details that the roster has.
     fn site_states(self) -> Vec<Site> {
         let store = &self.node.inner.trust_store;
+        let naming = &self.node.inner.core.naming;
         let revoked = store.revoked();
         let describe = |(id, entry): (&NodeId, &Entry)| {
             let seen = entry.sighting.clone();
@@ -178,7 +190,9 @@ impl Operator<'_> {
             };
             Site {
                 id: *id,
-                name: seen.name,
+                name: seen.name.and_then(|claim| Some(naming.checked(id, &claim)?.to_string())),
+                scope: store.certified_scope(id),
+                is_server: naming.is_server(id),
                 state,
                 last_seen: seen.at_ms.map(UnixMillis),
                 is_last_seen_approximate: seen.is_approximate,

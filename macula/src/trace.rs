@@ -202,7 +202,7 @@ impl MeshView for NodeView<'_> {
     }
 
     fn name_of(&self, id: &NodeId) -> Option<Arc<str>> {
-        self.0.operator().name_of(id)
+        self.0.operator().mesh().label_of(id)
     }
 
     fn realms(&self) -> Vec<Realm> {

@@ -11,8 +11,11 @@ use serde::{Deserialize, Serialize};
 pub struct Site {
     /// Node id.
     pub id: String,
-    /// The last known name. Two sites may have the same.
+    /// The last known name that the node has chosen. If that belongs to a server or to another site, its scope instead.
     pub name: Option<String>,
+    /// Whether the node holds the mesh's key and has no scope. Summaries do not count it as a site.
+    #[serde(default)]
+    pub is_server: bool,
     /// Whether this is the node that responds.
     pub is_self: bool,
     /// `alive`, `suspect`, `missing`, `left` or `revoked`.
@@ -57,7 +60,7 @@ pub struct Site {
     /// Time of the last message of the site's MQTT clients in Unix milliseconds, as of its last answer. The live view
     /// omits it for this node.
     pub last_message_ms: Option<u64>,
-    /// The scope in the site's certificate.
+    /// The scope in the site's certificate, by which it is shown and selected.
     pub scope: Option<String>,
     /// Whether the site's part of the fleet file is in force. Absent unless this node has one or has lost it.
     pub settings: Option<super::SettingsState>,
@@ -66,6 +69,13 @@ pub struct Site {
     /// Whether an operator has allowed a new board to take this one's place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_being_replaced: bool,
+}
+
+impl Site {
+    /// Returns the name by which the site is shown and selected: its scope, or else its name.
+    pub fn label(&self) -> Option<&str> {
+        self.scope.as_deref().or(self.name.as_deref())
+    }
 }
 
 /// A client of a site's gateway. An element of `GET /v1/sites/{site}/devices`.
@@ -111,7 +121,7 @@ pub struct RetireSite {
 pub struct SiteRetired {
     /// Node id.
     pub id: String,
-    /// The site's last known name.
+    /// The site's scope, or else its last known name.
     pub name: Option<String>,
     /// The site's durable subscriptions, each with the backlog that was discarded.
     pub subscriptions: Vec<RetiredSubscription>,

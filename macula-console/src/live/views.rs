@@ -88,10 +88,15 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
                 // Omit the seeds, because they contain ages.
                 let status = api::Status { started_ms: start_ms, seeds: Vec::new(), ..status };
                 let status = api::StatusWithNetwork { status, network: own_network(&node) };
-                rows([("node", without("uptime_s", status))])
+                rows([("node", without("uptime_s", labelled(&node, node.node_id(), status)))])
             }
         }),
-        "names" => view(|node| async move { rows(all_members(&node).map(|member| name_of(&node, &member))) }),
+        "names" => view(|node| async move {
+            rows(all_members(&node).map(|member| {
+                let (id, row) = name_of(&node, &member);
+                (id, labelled(&node, member.id(), row))
+            }))
+        }),
         "members" => view(move |node| {
             let start_ms = times.start_ms(&node);
             async move { members(&node, start_ms) }
@@ -226,6 +231,22 @@ fn all_members(node: &Node) -> impl Iterator<Item = Member> + use<> {
     gone.into_iter()
 }
 
+/// A row about a node, with the name under which the console shows it, and its certified scope.
+#[derive(serde::Serialize)]
+struct Labelled<T> {
+    #[serde(flatten)]
+    row: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    label: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scope: Option<String>,
+}
+
+fn labelled<T>(node: &Node, id: macula::NodeId, row: T) -> Labelled<T> {
+    let mesh = node.operator().mesh();
+    Labelled { row, label: mesh.label_of(&id).map(|label| label.to_string()), scope: mesh.scope_of(&id) }
+}
+
 fn name_of(node: &Node, member: &Member) -> (String, LiveName) {
     let name = node.operator().name_of(&member.id()).map(|name| name.to_string());
     (member.id().to_string(), LiveName { name, state: member.state.to_string() })
@@ -238,7 +259,7 @@ fn members(node: &Node, start_ms: u64) -> Result<Rows, Failure> {
     rows(all_members(node).map(|member| {
         let (id, row) = member_of(node, start_ms, &member);
         // Round-trip times are in the view `peers`, so that an idle mesh causes no updates here.
-        (id, without("rtt_ms", paths.attach(&member.id(), row)))
+        (id, without("rtt_ms", labelled(node, member.id(), paths.attach(&member.id(), row))))
     }))
 }
 

@@ -38,7 +38,10 @@ export const knownSites = (signal) => new Promise((resolve) => {
 });
 
 /** @param {Site} site */
-export const siteName = ({ name, scope, id }) => name ?? scope ?? short(id);
+export const siteName = ({ name, scope, id }) => scope ?? name ?? short(id);
+
+/** Leaves out the servers, which summaries do not count. @param {Site[]} sites */
+export const withoutServers = (sites) => sites.filter(({ is_server }) => !is_server);
 
 /** @param {Site} site */
 export const isPresent = ({ state }) => state === 'alive' || state === 'suspect';

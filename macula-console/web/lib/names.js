@@ -5,7 +5,7 @@ import { id as short, presence } from './format.js';
 import { rows } from './live.js';
 import { to } from './route.js';
 
-/** @typedef {{name?: string, state: string}} LiveName */
+/** @typedef {{name?: string, label?: string, scope?: string, state: string}} LiveName */
 
 /** @type {Map<string, LiveName>} */
 let names = new Map();
@@ -19,10 +19,10 @@ export function followNames() {
 }
 
 /**
- * Returns a node's name, or its shortened id if it has no name.
+ * Returns a node's certified scope, or else its name, or else its shortened id.
  * @param {string} id
  */
-export const nameOf = (id) => names.get(id)?.name ?? short(id);
+export const nameOf = (id) => names.get(id)?.label ?? names.get(id)?.name ?? short(id);
 
 /** Returns all current and recent members by id. */
 export const knownNodes = () => names;
@@ -53,6 +53,6 @@ function fill(element) {
   const known = names.get(id);
   const state = known?.state ?? 'unknown';
   const isSeen = state === 'alive' || state === 'unknown';
-  draw(element, h('span', { class: 'dot', 'data-state': state }), h('span', { class: known?.name ? 'name' : 'name mono' }, nameOf(id)),
+  draw(element, h('span', { class: 'dot', 'data-state': state }), h('span', { class: known?.label ?? known?.name ? 'name' : 'name mono' }, nameOf(id)),
     !isSeen && h('span', { class: 'sr-only' }, ` (${presence(state)})`));
 }

@@ -48,7 +48,7 @@ nav.append(brand, switcher, ...groups.map(({ title, isFolded, pages }) => {
  */
 export function drawMenu(current, status) {
   const health = contact.state === 'lost' ? 'no contact' : status && healthOf(status)[0];
-  draw(brand, h('span', { class: 'mark', 'aria-hidden': 'true' }), h('span', { class: 'name' }, status?.name ?? 'Macula'),
+  draw(brand, h('span', { class: 'mark', 'aria-hidden': 'true' }), h('span', { class: 'name' }, status?.label ?? status?.name ?? 'Macula'),
     health && h('span', { class: 'health', 'data-state': health }, health));
   for (const { page, amount, link } of links) {
     if (page.name === current && !link.hasAttribute('aria-current')) link.closest('details')?.setAttribute('open', '');

@@ -49,14 +49,20 @@ export function sitesOf(members) {
     site.members.push(member);
     sites.set(key, site);
   }
-  for (const site of sites.values()) site.label = labelOf(site);
+  const scopes = new Set(members.map(({ scope }) => scope?.toLowerCase()));
+  for (const site of sites.values()) site.label = labelOf(site, scopes);
   return sites;
 }
 
-/** Returns the `site` tag if all members agree on it, and otherwise the site's address. @param {Site} site */
-function labelOf({ key, members }) {
-  const [{ tags, site }] = members;
-  const isNamed = key !== PUBLIC && tags.site && members.every((member) => member.tags.site === tags.site);
+/**
+ * Returns the certified scope or else the `site` tag if all members agree on it, and otherwise the site's address.
+ * @param {Site} site
+ * @param {Set<string | undefined>} scopes all certified scopes in lower case, for which no tag may stand
+ */
+function labelOf({ key, members }, scopes) {
+  const [{ tags, site, scope }] = members;
+  if (key !== PUBLIC && scope && members.every((member) => member.scope === scope)) return scope;
+  const isNamed = key !== PUBLIC && tags.site && !scopes.has(tags.site.toLowerCase()) && members.every((member) => member.tags.site === tags.site);
   return isNamed ? tags.site : (LABELS.get(key) ?? site ?? 'Private network');
 }
 

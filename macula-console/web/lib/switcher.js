@@ -42,8 +42,8 @@ export async function loadSwitcher() {
  * @param {HTMLSelectElement} select
  */
 async function fill(select) {
-  const [status, members, names] = await Promise.all(['status', 'members', 'names'].map((route) => get(`${LOCAL}/v1/${route}`)));
-  ownName = status.name;
+  const [status, members, names] = await Promise.all(['status', 'members', 'labels'].map((route) => get(`${LOCAL}/v1/${route}`)));
+  ownName = names[status.id] ?? status.name;
   const ids = new Set([...members.map((/** @type {{id: string}} */ member) => member.id), site]);
   const others = [...ids].filter((id) => id && id !== status.id).map((id) => ({ id, name: names[id] ?? short(id) }));
   const choices = [{ id: '', name: `${ownName} (this node)` }, ...sorted(others, ({ name }) => sortable(name))];
@@ -58,6 +58,6 @@ async function fill(select) {
 export function drawSiteNotice(status) {
   if (!site) return;
   const rights = status && (session.isOperator ? ' Changes are logged there.' : ' It can only be read from here.');
-  draw(siteNotice, h('p', {}, 'This is the site ', h('strong', {}, status?.name ?? short(site)), '.', rights, ' ',
+  draw(siteNotice, h('p', {}, 'This is the site ', h('strong', {}, status?.label ?? status?.name ?? short(site)), '.', rights, ' ',
     button(`Back to ${ownName}`, () => showSite(''), { class: 'compact' })));
 }

@@ -49,7 +49,7 @@ const shownProblem = ({ certificate }) => certificate && badge(certificate, cert
 
 /** @type {import('../lib/table.js').Column<Member>[]} */
 const COLUMNS = [
-  { title: 'Site', by: ({ id, name }) => `${name ?? '~'} ${id}`, width: '11rem', show: ({ id, is_self }) => [nodeLabel(id), is_self && h('small', {}, ' this node')] },
+  { title: 'Site', by: ({ id, name, label }) => `${label ?? name ?? '~'} ${name ?? ''} ${id}`, width: '11rem', show: ({ id, is_self }) => [nodeLabel(id), is_self && h('small', {}, ' this node')] },
   { title: 'State', by: ({ state, certificate }) => `${URGENCY[state]} ${presence(state)} ${certificate ?? ''}`, width: '7.5rem', show: (member) => shownProblem(member) ?? badge(presence(member.state)) },
   { title: 'Since', kind: 'number', wide: 'wider', by: ({ since_ms }) => -since_ms, width: '7rem', show: ({ since_ms }) => ago(since_ms) },
   { title: 'Path', by: ({ path, via }) => `${path ?? '~'} ${via ? `via ${nameOf(via)}` : ''}`, width: '8.5rem', show: pathCell },

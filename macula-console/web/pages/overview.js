@@ -3,7 +3,7 @@
 import { addDeviceButton } from '../lib/add-device.js';
 import { addSiteButton, waitingBoards } from '../lib/boards.js';
 import { draw, h } from '../lib/dom.js';
-import { ask, clientsOf, isPresent, lastSeen, quietFor, siteName } from '../lib/fleet.js';
+import { ask, clientsOf, isPresent, lastSeen, quietFor, siteName, withoutServers } from '../lib/fleet.js';
 import { ago, compact, count, duration, number } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { sortable, sorted } from '../lib/order.js';
@@ -89,13 +89,15 @@ export default {
 /** @param {Assessed[]} assessed @param {number} boards the number of boards that wait for a decision */
 function verdictOf(assessed, boards) {
   const troubled = assessed.filter(({ problems }) => problems.length > 0);
-  const unknown = assessed.filter(({ site }) => !site.health).length;
+  const unknown = assessed.filter(({ site }) => !site.health && !site.is_server).length;
   const pending = assessed.filter(({ site }) => site.settings === 'pending').length;
   const remedy = [boards > 0 && `${count(boards, 'board waits', 'boards wait')} for your decision.`,
     pending > 0 && `${count(pending, 'site has', 'sites have')} yet to confirm new settings.`].filter(Boolean).join(' ');
   if (troubled.length > 0) {
     const tone = troubled.some(({ problems }) => problems.some((problem) => problem.tone === 'failed')) ? 'failed' : 'warning';
-    return { tone, remedy, text: `${count(troubled.length, 'site needs', 'sites need')} attention.` };
+    const servers = troubled.filter(({ site }) => site.is_server).length;
+    const subjects = [troubled.length > servers && count(troubled.length - servers, 'site'), servers > 0 && count(servers, 'server')].filter(Boolean);
+    return { tone, remedy, text: `${subjects.join(' and ')} ${troubled.length === 1 ? 'needs' : 'need'} attention.` };
   }
   if (unknown > 0) return { tone: 'none', remedy, text: ['All sites are online. The health of ', h('a', { href: to('sites') }, count(unknown, 'site')), ' is not known yet.'] };
   return { tone: 'ok', remedy, text: 'Everything is fine.' };
@@ -107,13 +109,14 @@ const eventsCard = (events) => card(h('a', { href: to('events') }, 'Latest event
 
 /** @param {Site[]} sites */
 function figuresOf(sites) {
+  const counted = withoutServers(sites);
   const sum = (/** @type {(site: Site) => number} */ amount) => sites.reduce((total, site) => total + amount(site), 0);
   const figure = (/** @type {string} */ value, /** @type {string} */ name, /** @type {string} */ page) =>
     h('a', { class: 'figure', href: to(page) }, h('strong', {}, value), h('span', {}, name));
   const amount = (/** @type {number} */ value, /** @type {string} */ noun, /** @type {string} */ state, /** @type {string} */ page) =>
     figure(compact(value), `${noun}${value === 1 ? '' : 's'} ${state}`, page);
   return [
-    figure(`${number(sum(({ state }) => Number(state === 'alive')))} of ${number(sites.length)}`, 'sites online', 'sites'),
+    figure(`${number(counted.filter(({ state }) => state === 'alive').length)} of ${number(counted.length)}`, 'sites online', 'sites'),
     amount(sum(clientsOf), 'device', 'connected', 'clients'),
     amount(sum(({ outbox }) => outbox?.messages ?? 0), 'message', 'waiting', 'sites'),
     amount(sum(({ lost_messages }) => lost_messages ?? 0), 'message', 'reported lost', 'sites'),
@@ -145,6 +148,6 @@ function tilesCard(assessed) {
   const times = assessed.flatMap(({ site }) => (site.state === 'alive' && site.reported_ms) || []);
   return h('section', { class: 'card', 'data-key': 'tiles' },
     h('header', {}, h('h2', {}, 'Sites', times.length > 0 && h('small', {}, ' as of ', ago(Math.min(...times), ' ago'))),
-      assessed.length > TILES_MAX && h('a', { href: to('sites') }, `All ${number(assessed.length)} sites`)),
+      assessed.length > TILES_MAX && h('a', { href: to('sites') }, `All ${number(assessed.filter(({ site }) => !site.is_server).length)} sites`)),
     h('ul', { class: 'tiles' }, sorted(assessed, ({ site }) => (site.is_self ? '' : sortable(siteName(site)))).slice(0, TILES_MAX).map(tile)));
 }

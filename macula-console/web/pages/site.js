@@ -79,7 +79,7 @@ export function openSite(root, { signal, heading, actions }, id) {
 
   function show(/** @type {Known} */ news = {}) {
     const { site, member, peer, access, events, assigned, handle = id } = Object.assign(known, news);
-    name = site ? siteName(site) : member?.name ?? name;
+    name = site ? siteName(site) : member?.label ?? member?.name ?? name;
     heading(h('a', { href: to('sites') }, 'Sites'), ' › ', name);
     actions(site && isPresent(site) && [button(requests ? 'Asking …' : 'Refresh', () => requests || refresh(site)),
       !site.is_self && access?.closed && session.canSwitchSite && button('Open its console', () => showSite(id))]);
@@ -102,8 +102,8 @@ export function openSite(root, { signal, heading, actions }, id) {
 
   rows('sites', (all, { isPartial }) => {
     const site = all.get(id);
-    const isUnique = /^\w/.test(site?.name ?? '') && [...all.values()].every((other) => other === site || other.name !== site.name);
-    if (!isPartial) show({ site, handle: isUnique ? site.name : short(id) });
+    const isUnique = (/** @type {string} */ label) => /^\w/.test(label) && [...all.values()].every((other) => other === site || ![other.scope, other.name].includes(label));
+    if (!isPartial) show({ site, handle: [site?.scope, site?.name].find((label) => label && isUnique(label)) ?? short(id) });
   }, signal);
   followMembers((all) => show({ member: all.get(id) }), signal);
   rows('node', (all) => show({ access: all.get('node')?.access }), signal);

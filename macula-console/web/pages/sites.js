@@ -5,7 +5,7 @@
 import { inviteButton, mayAdmit } from '../lib/admission.js';
 import { addSiteButton } from '../lib/boards.js';
 import { draw, h } from '../lib/dom.js';
-import { answerError, ask, clientsOf, isPresent, lastSeen, siteName } from '../lib/fleet.js';
+import { answerError, ask, clientsOf, isPresent, lastSeen, siteName, withoutServers } from '../lib/fleet.js';
 import { bytes, compact, id as short, number, presence } from '../lib/format.js';
 import { rows } from '../lib/live.js';
 import { knownNodes, nameOf } from '../lib/names.js';
@@ -33,7 +33,7 @@ export default {
   name: 'sites',
   title: 'Sites',
   search: (text) => [...knownNodes()]
-    .filter(([id, { name }]) => id.startsWith(text.toLowerCase()) || name?.toLowerCase().includes(text.toLowerCase()))
+    .filter(([id, { name, label }]) => id.startsWith(text.toLowerCase()) || [label, name].some((it) => it?.toLowerCase().includes(text.toLowerCase())))
     .slice(0, 8)
     .map(([id, { state }]) => ({ title: nameOf(id), hint: state === 'alive' ? short(id) : presence(state), href: to('sites', [id]), icon: 'members' })),
   open(root, context) {
@@ -78,8 +78,8 @@ function backlogCell({ backlog, outbox }) {
 
 /** @type {import('../lib/table.js').Column<Site>[]} */
 const COLUMNS = [
-  { title: 'Site', by: ({ id, name }) => `${name ?? '~'} ${id}`,
-    show: ({ id, name }) => [name, ' ', h('small', { class: 'mono' }, short(id))] },
+  { title: 'Site', by: ({ id, name, scope }) => `${scope ?? name ?? '~'} ${name ?? ''} ${id}`,
+    show: ({ id, name, scope }) => [scope ?? name, scope && name && name !== scope && ` (${name})`, ' ', h('small', { class: 'mono' }, short(id))] },
   { title: 'State', width: '6.25rem', by: (site) => `${[...STATES.keys()].indexOf(site.state)}${problemsOf(site).length ? 'a' : 'b'}${healthRank(site)} ${site.state} ${siteName(site)}`, show: stateBadge },
   { title: 'Last seen', kind: 'number', wide: true, width: '10.25rem', by: ({ last_seen_ms, state }) => (state === 'alive' ? -Number.MAX_SAFE_INTEGER : -(last_seen_ms ?? 0)), show: lastSeen },
   { title: 'Health', width: '9.25rem', by: (site) => `${healthRank(site)} ${site.health ?? ''} ${site.failed_checks.join(' ')}`, show: shownHealth },
@@ -123,7 +123,7 @@ function openAll(root, { signal }) {
   rows('sites', (found) => {
     all = [...found.values()];
     sites.update(all);
-    const amounts = [...STATES.keys()].map((state) => ({ state, amount: all.filter((site) => site.state === state).length }));
+    const amounts = [...STATES.keys()].map((state) => ({ state, amount: withoutServers(all).filter((site) => site.state === state).length }));
     draw(summary, amounts.filter(({ amount }) => amount > 0).map(({ state, amount }) => `${number(amount)} ${state}`).join(', '));
   }, signal);
   refresh();

@@ -111,6 +111,7 @@ fn print_batch(batch: DurableBatch, spelling: Spelling) -> Result<(), CliError> 
 }
 
 pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<(), CliError> {
+    names::refresh(client).await;
     match command {
         DurableCommand::List { all } => {
             let backlogs: Vec<Backlog> = client.get(&format!("/v1/durable?all={all}")).await?;
@@ -155,6 +156,7 @@ pub(crate) async fn durable(client: &Client, command: DurableCommand) -> Result<
 
 pub(crate) async fn outbox(client: &Client, args: OutboxArgs) -> Result<(), CliError> {
     let Some(OutboxCommand::Discard { owner, name, everywhere, scope }) = args.command else {
+        names::refresh(client).await;
         return print_outbox(&client.get("/v1/outbox").await?);
     };
     let owner = resolve_owner(client, &owner).await?;
@@ -237,7 +239,7 @@ impl Row for Loss {
         let last = UNIX_EPOCH + Duration::from_millis(self.last_unix_ms);
         let ago = SystemTime::now().duration_since(last).unwrap_or_default();
         vec![
-            ("node", node_cell(&self.node, self.node_name.as_deref())),
+            ("node", names::short_or(&self.node, self.node_name.as_deref())),
             ("destination", if self.name.is_empty() { "(others)".into() } else { self.name.clone() }),
             ("messages", self.messages.to_string()),
             ("reason", self.reason.clone()),
@@ -246,13 +248,8 @@ impl Row for Loss {
     }
 }
 
-fn node_cell(id: &str, name: Option<&str>) -> String {
-    let id = names::id_prefix(id);
-    name.map(|name| format!("{id} {name}")).unwrap_or(id)
-}
-
 fn identity_cells(backlog: &Backlog) -> Vec<Cell> {
-    let node = node_cell(&backlog.node, backlog.node_name.as_deref());
+    let node = names::short_or(&backlog.node, backlog.node_name.as_deref());
     vec![("node", node), ("subscription", backlog.name.clone()), ("realm", backlog.realm.clone())]
 }
 

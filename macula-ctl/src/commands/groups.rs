@@ -243,7 +243,7 @@ async fn members(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
     let mut members = Vec::new();
     if let Some(group) = group_in(client, scope).await? {
         let role = |node: &String| if group.leader.as_ref() == Some(node) { "leader" } else { "voter" };
-        let names = names::all(client).await;
+        let names = names::chosen(client).await.unwrap_or_default();
         let row = |node: &String, role| Member { node: node.clone(), name: names.get(node).cloned(), role };
         members.extend(group.voters.iter().map(|node| row(node, role(node))));
         members.extend(group.learners.iter().map(|node| row(node, "learner")));

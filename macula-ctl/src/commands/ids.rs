@@ -1,7 +1,7 @@
 //! Resolves a node given by id, unique id prefix or name, with the rules of [`selection`].
 
 use macula_console::api::{ErrorCode, Group, Member, Peer, Site};
-use macula_console::selection::{self, Candidates, Selected};
+use macula_console::selection::{self, Candidate, Candidates, Selected};
 
 use super::names;
 use crate::client::Client;
@@ -11,8 +11,13 @@ use crate::target::announce;
 /// Resolves `text` to a node. If several nodes share the name, as after replacing a machine, prefers the live one.
 pub(crate) async fn resolve(client: &Client, text: &str) -> Result<Selected, CliError> {
     resolve_with(client, text, |candidates| {
+        let is_live = |node: &Candidate| matches!(&*node.state, "alive" | "suspect");
+        // A scope with several live nodes selects the one that is named after it, which has no other name.
+        let namesakes = candidates.values().filter(|node| is_live(node) && node.name == node.scope);
+        let scopes: Vec<String> = namesakes.filter_map(|node| node.scope.clone()).collect();
         for node in candidates.values_mut() {
-            node.is_preferred = matches!(&*node.state, "alive" | "suspect");
+            let yields = node.name != node.scope && node.scope.as_ref().is_some_and(|it| scopes.contains(it));
+            node.is_preferred = is_live(node) && !yields;
         }
     })
     .await
@@ -57,7 +62,10 @@ async fn resolve_with(
     for (id, name) in names {
         let is_former = !candidates.contains_key(&id);
         let node = candidates.entry(id).or_default();
-        node.name = Some(name);
+        // A label is a scope unless the node has none.
+        if node.scope.is_none() {
+            node.name = Some(name);
+        }
         node.is_former = is_former;
     }
     adjust(&mut candidates);
@@ -80,6 +88,7 @@ async fn known(client: &Client) -> Result<Candidates, CliError> {
     for site in sites {
         let node = known.entry(site.id).or_default();
         node.name = site.name;
+        node.scope = site.scope;
         node.state = site.state;
     }
     for member in members {

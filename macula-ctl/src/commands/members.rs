@@ -24,11 +24,11 @@ async fn rows(client: &Client, path: &str) -> Result<(), CliError> {
     let members: Vec<WithPath<Named<Member>>> = client.get(path).await?;
     let members: Vec<_> =
         members.into_iter().map(|member| WithPath { row: names::read(member.row), ..member }).collect();
+    names::refresh(client).await;
     let knows_paths = members.iter().any(|member| member.network.reachability.is_some());
     if !knows_paths && output::is_human_readable() {
         return output::rows(&members.into_iter().map(|member| member.row).collect::<Vec<_>>());
     }
-    members.iter().for_each(|member| names::note(&member.row.row.id, member.row.name.as_deref()));
     output::rows(&members)?;
     paths::explain(members.iter().map(|member| (&member.row.row.id, &member.network)));
     Ok(())
@@ -57,6 +57,7 @@ async fn watch(client: &Client) -> Result<(), CliError> {
                 ));
             }
             event => {
+                names::refresh(client).await;
                 let at = output::time_of_day(seen.row.at_ms);
                 output::print(&output::one_line(&format!("{at}  {}", line(event, seen.name.as_deref()))))?;
             }
@@ -79,9 +80,8 @@ fn line(event: &MemberEvent, name: Option<&str>) -> String {
         MemberEvent::Updated(member) => ("updated", member),
         MemberEvent::Members { .. } | MemberEvent::Lagged { .. } => return String::new(),
     };
-    names::note(&member.id, name);
     let address = member.addrs.first().map_or("-", String::as_str);
-    let id = format!("{}{}", names::short(&member.id), this_node(member));
+    let id = format!("{}{}", names::short_or(&member.id, name), this_node(member));
     format!("{what:<14}  {id}  {address}  {}", listed(&member.tags)).trim_end().to_owned()
 }
 
@@ -123,7 +123,11 @@ impl Row for Named<Member> {
         let member = &self.row;
         vec![
             ("id", format!("{}{}", names::id_prefix(&member.id), this_node(member))),
-            ("name", self.name.clone().unwrap_or_default()),
+            (
+                "name",
+                names::with_chosen(names::of(&member.id).as_deref(), self.name.as_deref())
+                    .unwrap_or_default(),
+            ),
             ("address", member.addrs.first().cloned().unwrap_or_default()),
             ("state", state(member)),
             ("incarnation", member.incarnation.to_string()),

@@ -367,10 +367,10 @@ impl Row for Ticket {
     fn cells(&self) -> Vec<Cell> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         let left = self.expires_ms.saturating_sub(u64::try_from(now).unwrap_or(u64::MAX)) / 1_000;
-        let used = self.used.iter().map(|used| {
-            let id = names::id_prefix(&used.id);
-            if used.name.is_empty() { id } else { format!("{id} {}", used.name) }
-        });
+        let used = self
+            .used
+            .iter()
+            .map(|used| names::short_or(&used.id, Some(&*used.name).filter(|it| !it.is_empty())));
         vec![
             ("ticket", names::id_prefix(&self.id)),
             ("state", self.state.clone()),

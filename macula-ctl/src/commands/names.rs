@@ -1,6 +1,6 @@
 //! Cache of the node names that tables show next to ids.
 //!
-//! Only the id identifies a node. Names are self-reported and need not be unique.
+//! A node is shown under its label: its certified scope, or else the name that it has chosen. Only the id is unique.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of id characters shown in tables.
 const ID_CHARS: usize = 10;
 
-/// Node names by id, as reported by the selected node.
+/// Labels by id, as reported by the selected node.
 static NAMES: RwLock<BTreeMap<String, String>> = RwLock::new(BTreeMap::new());
 
 /// Refreshes the cache, unless the output is JSON.
@@ -35,8 +35,16 @@ pub(super) async fn all(client: &Client) -> BTreeMap<String, String> {
     timeout(FETCH_TIMEOUT, fetch(client)).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// Fetches the node names by id.
+/// Fetches the labels by id. A node before 0.5.0 has only the chosen names.
 pub(super) async fn fetch(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
+    match client.get("/v1/labels").await {
+        Err(CliError::Node(info)) if info.code == ErrorCode::NotFound => chosen(client).await,
+        labels => labels,
+    }
+}
+
+/// Fetches the names that the nodes have chosen, by id.
+pub(super) async fn chosen(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
     match client.get("/v1/names").await {
         Err(CliError::Node(info)) if info.code == ErrorCode::NotFound => {}
         names => return names,
@@ -72,6 +80,22 @@ pub(crate) fn short(id: &str) -> String {
     match of(id) {
         Some(name) => format!("{} {name}", id_prefix(id)),
         None => id_prefix(id),
+    }
+}
+
+/// Like [`short`], with a name for a node that the cache lacks.
+pub(super) fn short_or(id: &str, name: Option<&str>) -> String {
+    match name.filter(|_| of(id).is_none()) {
+        Some(name) => format!("{} {name}", id_prefix(id)),
+        None => short(id),
+    }
+}
+
+/// Formats a node's label, followed by its chosen name if that differs, as in `van (garage)`.
+pub(super) fn with_chosen(label: Option<&str>, chosen: Option<&str>) -> Option<String> {
+    match (label, chosen) {
+        (Some(label), Some(chosen)) if label != chosen => Some(format!("{label} ({chosen})")),
+        _ => label.or(chosen).map(String::from),
     }
 }
 

@@ -99,6 +99,7 @@ pub(super) async fn delete_consumer(client: &Client, named: Named, consumer: Str
 
 pub(super) async fn captures(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
     let captures: Vec<Capture> = of_all_logs(client, "/v1/logs/captures", scope).await?;
+    names::refresh(client).await;
     output::rows(&captures)
 }
 
@@ -267,15 +268,10 @@ impl Worker<'_> {
 
 impl Row for Capture {
     fn cells(&self) -> Vec<Cell> {
-        let id = names::id_prefix(&self.node);
-        let node = match &self.node_name {
-            Some(name) => format!("{id} {name}"),
-            None => id,
-        };
         vec![
             ("log", self.log.clone()),
             ("pattern", spelled(&self.pattern)),
-            ("node", node),
+            ("node", names::short_or(&self.node, self.node_name.as_deref())),
             ("stored", self.stored.to_string()),
             ("missed", self.missed.to_string()),
         ]

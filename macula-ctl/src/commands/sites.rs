@@ -45,7 +45,7 @@ pub(crate) async fn sites(client: &Client, args: SitesArgs) -> Result<(), CliErr
 
 async fn list(client: &Client, filter: &SiteFilter, cached: bool) -> Result<(), CliError> {
     let mut sites = filter::all(client, cached).await?;
-    sites.iter().for_each(|site| names::note(&site.id, site.name.as_deref()));
+    sites.iter().for_each(|site| names::note(&site.id, site.label()));
     sites.retain(|site| filter.matches(site));
     if !output::is_human_readable() || sites.is_empty() {
         return output::rows(&sites);
@@ -62,13 +62,22 @@ fn notes(sites: &[Site]) -> Vec<String> {
     let mut states = BTreeMap::<&str, usize>::new();
     let mut errors = BTreeMap::<&str, Vec<String>>::new();
     for site in sites {
-        *states.entry(&site.state).or_default() += 1;
+        if !site.is_server {
+            *states.entry(&site.state).or_default() += 1;
+        }
         if let Some(error) = &site.error {
             errors.entry(error).or_default().push(names::name_or_prefix(&site.id));
         }
     }
     let states: Vec<_> = states.iter().map(|(state, number)| format!("{number} {state}")).collect();
-    let summary = format!("{}: {}", count(sites.len(), "site"), states.join(", "));
+    let servers = sites.iter().filter(|site| site.is_server).count();
+    let mut summary = count(sites.len() - servers, "site");
+    if !states.is_empty() {
+        summary = format!("{summary}: {}", states.join(", "));
+    }
+    if servers > 0 {
+        summary = format!("{summary}; {}", count(servers, "server"));
+    }
     let unanswered = errors.into_iter().map(|(error, sites)| {
         let more = sites.len().saturating_sub(NAMED_MAX);
         let named = sites[..sites.len() - more].join(", ");
@@ -83,7 +92,7 @@ fn notes(sites: &[Site]) -> Vec<String> {
 /// Describes the first sites that have a problem with their part of the fleet file.
 pub(super) fn settings_problems(sites: &[Site]) -> Vec<String> {
     let describe = |site: &Site| {
-        let name = site.scope.as_ref().or(site.name.as_ref()).unwrap_or(&site.id);
+        let name = site.label().unwrap_or(&site.id);
         let problem = site.settings_problem.as_ref()?;
         Some(match site.settings? {
             SettingsState::Pending => format!("{name} waits for its settings: {problem}"),
@@ -108,7 +117,7 @@ impl Row for Site {
         let this_node = if self.is_self { " (this node)" } else { "" };
         let via = self.via.as_deref().map(|relay| format!("via:{}", names::name_or_prefix(relay)));
         vec![
-            ("name", or_dash(self.name.clone())),
+            ("name", or_dash(names::with_chosen(self.scope.as_deref(), self.name.as_deref()))),
             ("id", format!("{}{this_node}", names::id_prefix(&self.id))),
             ("state", self.state.clone()),
             ("last seen", last_seen(self)),
@@ -226,6 +235,26 @@ mod tests {
         assert_eq!(last_seen(&missing), "within 3d 0h");
         assert_eq!(health(&missing).unwrap(), "degraded: disk (3d 0h ago)");
         assert_eq!(last_seen(&site(json!({"state": "missing"}))), "unknown");
+    }
+
+    #[test]
+    fn the_server_is_not_counted_as_a_site() {
+        let sites = [site(json!({"is_server": true})), site(json!({"scope": "van", "name": "garage"}))];
+        assert_eq!(notes(&sites), ["1 site: 1 alive; 1 server"]);
+        assert_eq!(notes(&sites[..1]), ["0 sites; 1 server"]);
+        assert_eq!(sites[1].cells()[0].1, "van (garage)");
+    }
+
+    #[test]
+    fn a_scope_names_its_host_and_is_never_matched_by_another_sites_name() {
+        let sites = [("a", "van", "SHOP"), ("b", "shop", "till"), ("c", "kiosk", "shop2")]
+            .map(|(id, scope, name)| site(json!({"id": id, "scope": scope, "name": name})));
+        let hosts = sites.each_ref().map(|site| export::host_names(site, &sites).join(" "));
+        assert_eq!(hosts, ["van.macula", "shop.macula till.macula", "kiosk.macula shop2.macula"]);
+        for (name, expected) in [("shop*", "b"), ("van", "a"), ("till", "b")] {
+            let filter = SiteFilter { names: vec![name.into()], ..SiteFilter::default() };
+            assert_eq!(Vec::from_iter(filter.targets(&sites).unwrap().iter().map(|it| &*it.id)), [expected]);
+        }
     }
 
     #[test]

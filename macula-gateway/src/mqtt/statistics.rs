@@ -50,7 +50,7 @@ impl Updates {
     pub(super) fn retained(&mut self, hub: &Hub, client: &Client, wanted: &Subscription) -> Vec<Delivery> {
         let mut deliveries = Vec::new();
         for (topic, value) in hub.service::<Statistics>().sample(hub).iter() {
-            if wanted.pattern.matches(topic) && may_read(client, topic) {
+            if matches(hub, wanted, topic) && may_read(client, topic) {
                 // An earlier subscription may not have this value yet, in which case the next update sends it.
                 self.sent.entry(topic.clone()).or_insert_with(|| value.clone());
                 deliveries.push(delivery(hub, topic, value, true, wanted.identifier.into_iter().collect()));
@@ -72,7 +72,7 @@ impl Updates {
         let cleared: Vec<_> = gone.map(|topic| (topic.clone(), String::new())).collect();
         let mut deliveries = Vec::new();
         for (topic, value) in sample.iter().chain(&cleared) {
-            let matching = || subscriptions.iter().filter(|wanted| wanted.pattern.matches(topic));
+            let matching = || subscriptions.iter().filter(|wanted| matches(hub, wanted, topic));
             if self.sent.get(topic) == Some(value) || matching().next().is_none() || !may_read(client, topic)
             {
                 continue;
@@ -85,6 +85,11 @@ impl Updates {
         self.sent.retain(|topic, _| current.contains(topic));
         deliveries
     }
+}
+
+fn matches(hub: &Hub, wanted: &Subscription, topic: &Name) -> bool {
+    wanted.pattern.matches(topic)
+        && (wanted.pattern.as_str() == topic.as_str() || !hub.service::<Statistics>().is_alias(topic))
 }
 
 fn may_read(client: &Client, topic: &Name) -> bool {

@@ -46,7 +46,8 @@ pub(super) fn log_share(node: &Node, status: &RealmStatus) -> Option<HealthFindi
 }
 
 fn name_of(node: &Node, id: NodeId) -> String {
-    node.inner.core.names.of(&id).map_or_else(|| id.to_string(), |name| name.to_string())
+    // The name is used in commands, so it must tell the nodes of one scope apart.
+    node.operator().name_of(&id).map_or_else(|| id.to_string(), |name| name.to_string())
 }
 
 /// Completes the production checklist for groups with few copies.

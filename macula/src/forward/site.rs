@@ -153,7 +153,8 @@ impl Services {
         mut stream: ServiceStream,
         departures: &Departures,
     ) {
-        let name = self.node.upgrade().and_then(|node| node.operator().name_of(&caller)).unwrap_or_default();
+        let name =
+            self.node.upgrade().and_then(|node| node.operator().mesh().label_of(&caller)).unwrap_or_default();
         report!(
             self.events,
             Info,
@@ -212,12 +213,13 @@ fn authorize(node: &Node, caller: NodeId, service: &str) -> Result<(), String> {
         (node.inner.authorization.gate.authorize_service(caller, &node.realm(), &name), name)
     };
     let own = decide(node.name());
-    // A node without a name is listed under its scope. Deny rules apply to both, and grants to that of a fleet's board.
-    let scope = node.inner.core.scope.as_ref().filter(|it| it.is_certified && !is_chosen_name(&node.name()));
+    // Deny rules apply to the name and to the certified scope. Grants apply to a chosen name, and to a fleet's board by its scope.
+    let scope = node.inner.core.scope.as_ref().filter(|it| it.is_certified);
     let is_board = node.operator().config().scope.name_from != NameSource::Node;
     let (decision, name) = match scope.map(|it| decide(it.scope.name().to_owned())) {
         _ if matches!(own.0, Err(AdminRefusal::Denied)) => own,
-        Some(listed) if is_board || matches!(listed.0, Err(AdminRefusal::Denied)) => listed,
+        Some(listed) if matches!(listed.0, Err(AdminRefusal::Denied)) => listed,
+        Some(listed) if is_board && !(own.0.is_ok() && is_chosen_name(&node.name())) => listed,
         _ => own,
     };
     decision.map_err(|refusal| match refusal {

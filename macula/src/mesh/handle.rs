@@ -1,5 +1,6 @@
 //! The API for administering a running node's closed mesh.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -429,6 +430,29 @@ impl Mesh {
     pub fn scope_of(&self, node: &NodeId) -> Option<String> {
         let NodeStatus::Member(claims) = self.store().status(node) else { return None };
         macula_trust::policy::certified_scope(&claims.roles).map(String::from)
+    }
+
+    /// Returns the name by which a node is shown and selected: its certified scope, or else its [name](Operator::names).
+    ///
+    /// A revoked node keeps its label, and the nodes of one scope share theirs.
+    pub fn label_of(&self, node: &NodeId) -> Option<Arc<str>> {
+        self.node.inner.core.naming.label(node)
+    }
+
+    /// Like [`label_of`](Self::label_of), for a name that the node has reported in another way than as a member.
+    pub fn label_with(&self, node: &NodeId, reported_name: &str) -> Option<Arc<str>> {
+        self.node.inner.core.naming.label_with(node, Some(reported_name))
+    }
+
+    /// Returns the [labels](Self::label_of) of all nodes that have one, including absent and retired ones.
+    pub fn labels(&self) -> BTreeMap<NodeId, Arc<str>> {
+        let mut labels = self.node.operator().names();
+        for id in self.store().enrolled().into_iter().chain(self.store().revoked()) {
+            if let Some(scope) = self.store().certified_scope(&id) {
+                labels.insert(id, scope.into());
+            }
+        }
+        labels
     }
 
     /// Returns the DER certificates of the trusted authorities. Empty if the mesh has no authority.

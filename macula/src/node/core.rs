@@ -34,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
 use crate::node::clock::DatedClock;
+use crate::node::naming::Naming;
 use crate::node::router::Router;
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::durable::Recorder;
@@ -90,7 +91,9 @@ pub(crate) struct Core {
     /// Tells the forwarded connections to close. Each holds a receiver until it has.
     pub(crate) is_forwarding_stopped: tokio::sync::watch::Sender<bool>,
     pub(crate) peer_view: Arc<PeerView>,
+    /// The names that the members claim. Show and select nodes through `naming` instead.
     pub(crate) names: Arc<Names>,
+    pub(crate) naming: Arc<Naming>,
     /// Serialises changes to this node's tags, which several tasks make.
     pub(crate) tags_lock: Arc<Mutex<()>>,
     pub(crate) feed: EventLog,
@@ -283,8 +286,9 @@ impl Core {
             config.rpc,
         );
         let traces = TraceService::new(transport.clone(), pubsub.clone(), rpc.clone(), gate, realms);
+        let names = Arc::<Names>::default();
+        let naming = Arc::new(Naming::new(names.clone(), trust_store.clone()));
         let gossip = NodeGossip::new(transport.clone(), membership.clone(), trust_store);
-        let names = Arc::default();
         let misplaced = Counter::default();
 
         feed.follow(Layer::PubSub, pubsub.events());
@@ -308,6 +312,7 @@ impl Core {
             is_forwarding_stopped: tokio::sync::watch::Sender::new(false),
             peer_view,
             names,
+            naming,
             tags_lock: Arc::default(),
             feed,
             events,

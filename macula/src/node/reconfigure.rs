@@ -74,7 +74,7 @@ impl Node {
             (true, None) => ("unset", entries_of(&self.inner.ledger.load().next, keys)),
         };
         let Some(peer) = edit.requester else { return report_local_edit(self, action, &entries) };
-        let name = self.operator().name_of(&peer).unwrap_or_default();
+        let name = self.inner.core.naming.label(&peer).unwrap_or_default();
         for Entry { key, value, .. } in entries {
             report!(
                 self.inner.core.events,

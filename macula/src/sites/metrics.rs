@@ -29,7 +29,7 @@ impl Node {
         let sites = self.operator().site_states();
         let counts = Family::<StateLabel, Gauge>::default();
         for state in STATES {
-            let count = sites.iter().filter(|site| site.state == state).count();
+            let count = sites.iter().filter(|site| site.state == state && !site.is_server).count();
             counts.get_or_create(&StateLabel { state: state.as_str() }).set(count as i64);
         }
         registry.register("sites", "Sites that have not been retired, by state", counts);
@@ -41,7 +41,7 @@ impl Node {
         let roster = self.inner.sites.roster();
         for site in sites.into_iter().filter(|it| matches!(it.state, SiteState::Missing | SiteState::Left)) {
             if is_observer && roster.entries().get(&site.id).is_some_and(|entry| entry.is_enrolled) {
-                let name = site.name.unwrap_or_else(|| site.id.short());
+                let name = site.label().map_or_else(|| site.id.short(), String::from);
                 let labels = SiteLabels { site: name, id: site.id.to_string(), state: site.state.as_str() };
                 missing.get_or_create(&labels).set(1);
             }

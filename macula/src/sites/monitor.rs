@@ -14,13 +14,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{SiteHealth, SiteQueryError, SiteState, SiteStatus, query, reporting};
 use crate::node::wiring::sites::Monitor;
 use crate::node::wiring::sites::schedule::{BACKOFF, Presence};
+use crate::node::wiring::tags;
 use crate::{Node, Operator, WeakNode};
 
 /// Time for which changes of certificates are collected before the list of sites is read again.
 const RELOAD_DELAY: Duration = Duration::from_secs(2);
 
 impl Operator<'_> {
-    /// Returns the status of each site by its certified scope, or else by its name. It is empty unless `fleet.monitor` is set.
+    /// Returns the status of each site, and of this node, by its [label](crate::mesh::Mesh::label_of). It is empty unless `fleet.monitor` is set.
     ///
     /// While this node is [cut off](SiteStatus::CutOff), the other sites keep their last status.
     pub fn site_statuses(self) -> Vec<(String, SiteStatus)> {
@@ -119,7 +120,8 @@ fn reload(node: &Node) {
     let mut listed = BTreeSet::new();
     let mut names = Vec::new();
     for site in &sites {
-        let own_name = (site.id == node.node_id()).then(|| node.name());
+        let own_name = (site.id == node.node_id())
+            .then(|| tags::published_name(&node.operator().config()).unwrap_or_else(|| node.name()));
         names.push((name_of(node, site.id, own_name.as_deref().or(site.name.as_deref())), site.id));
         listed.insert(site.id);
     }
@@ -202,8 +204,7 @@ async fn follow_reports(weak: WeakNode) {
 }
 
 fn name_of(node: &Node, id: NodeId, claimed: Option<&str>) -> String {
-    // A revoked site keeps its name.
-    node.inner.trust_store.certified_scope(&id).or(claimed.map(String::from)).unwrap_or_else(|| id.short())
+    node.inner.core.naming.label_with(&id, claimed).map_or_else(|| id.short(), |label| label.to_string())
 }
 
 const fn status_of(health: SiteHealth) -> SiteStatus {

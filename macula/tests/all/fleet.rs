@@ -276,3 +276,33 @@ async fn restored_server_waits_for_the_holders_of_names_and_reports_a_duplicate(
         assert!(!warns().await);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
+    let mut fleet = Fleet::start(2).await;
+    let shop = fleet.sites.pop().unwrap();
+    shop.shutdown().await;
+    let mut van = fleet.sites.pop().unwrap();
+    let id = van.node_id();
+    for (claim, name) in [("SITE1", "site0"), ("Server", "site0"), ("garage", "garage")] {
+        van.shutdown().await;
+        van = fleet.board_builder(0, claim).await.start().await.unwrap();
+        sleep(SETTLED).await;
+        let operator = fleet.server.operator();
+        let sites = operator.known_sites();
+        let listed: Vec<_> = sites.iter().map(|site| (site.label().unwrap(), site.is_server)).collect();
+        assert_eq!(listed, [("server", true), ("site0", false), ("site1", false)]);
+        assert_eq!((sites[1].state.as_str(), sites[1].name.as_deref()), ("alive", Some(name)));
+        assert_eq!((&*operator.names()[&id], &*operator.name_of(&id).unwrap()), (name, name));
+        assert_eq!(operator.with_names(&id.short()), format!("{} (site0)", id.short()));
+        assert!(operator.metrics().contains("macula_sites{state=\"alive\"} 1\n"));
+    }
+
+    let laptop = fleet.behind_nat(5, Invite::new()).await.name("site1").start().await.unwrap();
+    sleep(SETTLED).await;
+    let mesh = fleet.server.operator().mesh();
+    assert_eq!(mesh.label_of(&laptop.node_id()), None);
+    fleet.server.operator().retire_site(shop.node_id(), false).await.unwrap();
+    assert_eq!(mesh.label_of(&laptop.node_id()).as_deref(), Some("site1"), "the name is free again");
+    assert_eq!(mesh.label_with(&id, "site1").as_deref(), Some("site0"));
+}

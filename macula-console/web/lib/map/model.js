@@ -91,7 +91,7 @@ class Builder {
     const key = `site ${site}`;
     const href = to('sites', [], { show: 'connections', site });
     const rank = (/** @type {Member} */ { is_self, is_relay }) => (is_self ? 0 : is_relay ? 1 : 2);
-    const ordered = sorted(members, (member) => `${rank(member)} ${sortable(member.name ?? '~')} ${member.id}`);
+    const ordered = sorted(members, (member) => `${rank(member)} ${sortable(member.label ?? member.name ?? '~')} ${member.id}`);
     const rest = ordered.splice(members.length > rowsMax ? rowsMax - 1 : rowsMax);
     const rows = ordered.map((member) => this.row(member, site === PUBLIC));
     for (const { id } of ordered) this.places.set(id, { box: key, row: id });

@@ -23,7 +23,10 @@ pub(crate) async fn complete(line: &[String]) -> Result<(), CliError> {
     let list = boxed(async { filter::all(&context::client(node.as_deref()).await?, true).await });
     for site in timeout(LIST_TIMEOUT, list).await.map_err(CliError::broken)?? {
         // Sites choose their names, and the shell inserts them without quotes.
-        if let Some(name) = site.name.filter(|name| name.starts_with(start) && is_plain_name(name)) {
+        let chosen = site.name.as_deref().filter(|name| site.label() != Some(name));
+        for name in
+            site.label().into_iter().chain(chosen).filter(|it| it.starts_with(start) && is_plain_name(it))
+        {
             output::print(&format!("{lead}{name}"))?;
         }
     }

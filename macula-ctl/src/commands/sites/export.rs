@@ -20,18 +20,19 @@ pub(super) async fn export(client: &Client, args: &SitesExport) -> Result<(), Cl
     let all = filter::all(client, !args.filter.problems).await?;
     let socket = socket_word(client)?;
     let proxy = |site: &Site| proxy_command("macula_ctl", &socket, &site.id, &args.service);
-    let hosts = args.filter.targets(&all)?.into_iter().map(|site| (host_name(site, &all), site));
+    let hosts = args.filter.targets(&all)?.into_iter().map(|site| (host_names(site, &all), site));
     match args.format {
         SitesExportFormat::Ssh => {
-            let sections =
-                hosts.map(|(host, site)| format!("Host {host}\n    ProxyCommand {}\n", proxy(site)));
+            let sections = hosts
+                .map(|(hosts, site)| format!("Host {}\n    ProxyCommand {}\n", hosts.join(" "), proxy(site)));
             output::print(sections.collect::<Vec<_>>().join("\n").trim_end())
         }
         SitesExportFormat::Ansible => {
             let mut inventory = Value::Null;
             let ambiguous =
                 ambiguous_groups(all.iter().filter(|site| site.state != "revoked").map(|site| &site.tags));
-            for (host, site) in hosts {
+            for (mut hosts, site) in hosts {
+                let host = hosts.remove(0);
                 let arguments = format!("-o {}", shell_word(&format!("ProxyCommand={}", proxy(site))));
                 inventory["macula"]["hosts"][&host] =
                     json!({ "ansible_ssh_common_args": arguments, "macula_id": site.id });
@@ -105,18 +106,28 @@ fn ambiguous_groups<'a>(sites: impl Iterator<Item = &'a BTreeMap<String, String>
     ambiguous
 }
 
-/// Returns `NAME.macula`. The id stands in for a name that is ambiguous, or could be taken for an option or an id.
-pub(super) fn host_name(site: &Site, all: &[Site]) -> String {
-    let is_usable = |name: &&str| {
+/// Returns `SCOPE.macula` and `NAME.macula`, without those that are ambiguous, or could be taken for an option or an id.
+/// The id stands in if neither remains.
+pub(super) fn host_names(site: &Site, all: &[Site]) -> Vec<String> {
+    let others = || all.iter().filter(|other| other.id != site.id && other.state != "revoked");
+    let is_same = |name: &str, other: Option<&String>| other.is_some_and(|it| it.eq_ignore_ascii_case(name));
+    let scope = site.scope.as_deref().filter(|scope| !others().any(|it| is_same(scope, it.scope.as_ref())));
+    let chosen = site.name.as_deref().filter(|name| {
         let is_rival = |other: &Site| {
-            let has_name = other.name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name));
-            other.id != site.id && (has_name || names::id_prefix(&other.id).eq_ignore_ascii_case(name))
+            is_same(name, other.name.as_ref())
+                || other.scope != site.scope && is_same(name, other.scope.as_ref())
         };
-        is_plain_name(name) && !all.iter().filter(|other| other.state != "revoked").any(is_rival)
+        scope != Some(name) && !others().any(is_rival)
+    });
+    let is_usable = |name: &&str| {
+        is_plain_name(name) && !others().any(|other| names::id_prefix(&other.id).eq_ignore_ascii_case(name))
     };
-    let name =
-        site.name.as_deref().filter(is_usable).map_or_else(|| names::id_prefix(&site.id), str::to_owned);
-    format!("{name}.macula")
+    let mut hosts: Vec<_> =
+        scope.into_iter().chain(chosen).filter(is_usable).map(|name| format!("{name}.macula")).collect();
+    if hosts.is_empty() {
+        hosts.push(format!("{}.macula", names::id_prefix(&site.id)));
+    }
+    hosts
 }
 
 #[cfg(test)]

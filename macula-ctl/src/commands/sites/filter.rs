@@ -41,7 +41,11 @@ impl SiteFilter {
 }
 
 fn has_name(site: &Site, wanted: &str) -> bool {
-    let name = site.name.as_deref().unwrap_or_default();
+    let label = site.label().unwrap_or_default();
     let wanted = wanted.trim();
-    wanted.strip_suffix('*').map_or(name == wanted, |prefix| name.starts_with(prefix))
+    match wanted.strip_suffix('*') {
+        // A site must not get into a group of certified ones by choosing a similar name.
+        Some(prefix) => label.starts_with(prefix),
+        None => label == wanted || site.name.as_deref() == Some(wanted),
+    }
 }

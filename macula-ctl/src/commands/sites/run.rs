@@ -30,6 +30,7 @@ use crate::{signals, spelling};
 struct SiteResult {
     id: String,
     name: Option<String>,
+    scope: Option<String>,
     /// `ok`, `failed`, `skipped`, or `interrupted` while the command is running.
     result: &'static str,
     exit_code: Option<i32>,
@@ -135,6 +136,7 @@ impl SiteResult {
         Self {
             id: site.id.clone(),
             name: site.name.clone(),
+            scope: site.scope.clone(),
             result: "skipped",
             exit_code: None,
             output: Value::Null,
@@ -165,7 +167,7 @@ impl Row for SiteResult {
     fn cells(&self) -> Vec<Cell> {
         let text = format!("{}\n{}", self.output.as_str().unwrap_or_default(), self.messages);
         vec![
-            ("site", self.name.clone().unwrap_or_default()),
+            ("site", names::with_chosen(self.scope.as_deref(), self.name.as_deref()).unwrap_or_default()),
             ("id", names::id_prefix(&self.id)),
             ("result", self.result.into()),
             ("output", text.trim().into()),

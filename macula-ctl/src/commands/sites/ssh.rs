@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::export::{host_name, proxy_command, socket_word};
+use super::export::{host_names, proxy_command, socket_word};
 use super::filter;
 use crate::cli::Ssh;
 use crate::client::Client;
@@ -21,7 +21,7 @@ pub(crate) async fn ssh(client: &Client, args: &Ssh) -> Result<(), CliError> {
     let id = ids::resolve(client, name).await?.id;
     let sites = filter::all(client, true).await?;
     let host = match sites.iter().find(|site| site.id == id) {
-        Some(site) => host_name(site, &sites),
+        Some(site) => host_names(site, &sites).remove(0),
         None => format!("{}.macula", names::id_prefix(&id)),
     };
     let program = std::env::current_exe().map_err(CliError::io("the path of this program"))?;

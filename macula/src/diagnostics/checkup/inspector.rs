@@ -9,7 +9,7 @@ use macula_transport::Target;
 
 use super::node::{LOCAL_BUILD, check_certificate, check_policies};
 use super::{Check, Subject, into_checks, resolve};
-use crate::diagnostics::{MeshInspector, display_name};
+use crate::diagnostics::MeshInspector;
 use crate::node::wiring::multicast::query_local_network;
 
 impl MeshInspector {
@@ -47,12 +47,14 @@ impl MeshInspector {
             .await
             .unwrap_or_default();
         members.iter().for_each(|member| self.names.learn(member));
+        let name_of =
+            |id: macula_proto::NodeId| self.name_of(&id).map_or_else(|| id.short(), |name| name.to_string());
         // Private members are reached through relays, so it is normal that they cannot be dialled.
         let dialable =
             members.iter().filter(|member| !member.network().is_some_and(|info| info.is_private()));
-        let others = dialable.filter(|member| member.id() != seed).map(|member| {
-            (display_name(&self.names, member.id()), Target::Contact((*member.contact).clone()))
-        });
+        let others = dialable
+            .filter(|member| member.id() != seed)
+            .map(|member| (name_of(member.id()), Target::Contact((*member.contact).clone())));
         let mut reports = vec![seed_report];
         reports.extend(probe_all(&self.transport, others.collect()).await);
 
@@ -60,7 +62,7 @@ impl MeshInspector {
         findings.extend(network::mtu(&reports));
         findings.extend(network::clock(&reports));
         findings.extend(network::versions(&reports, LOCAL_BUILD));
-        findings.push(check_policies(&members, &self.names));
+        findings.push(check_policies(&members, &name_of));
         if self.config.bootstrap.multicast {
             let responders = query_local_network(&self.config, &self.transport.authorities()).await;
             findings.push(network::multicast_query(responders.as_ref().map(BTreeSet::len)));

@@ -6,12 +6,10 @@ use macula_diagnostics::checkup::network::{
 use macula_diagnostics::checkup::{CheckupFinding, PeerReport, production};
 use macula_diagnostics::probe::peer::{PROBED_MAX, probe_all};
 use macula_diagnostics::{Finding, health};
-use macula_membership::names::Names;
 use macula_membership::{Member, Membership as _};
 use macula_transport::{QuicTransport, Target, Transport as _};
 
 use super::{Check, into_checks, resolve};
-use crate::diagnostics::display_name;
 use crate::node::wiring::tags;
 use crate::{Answer, Node, Operator};
 
@@ -68,7 +66,7 @@ impl Node {
         }
         findings.extend(self.check_quorum().await);
         findings.extend(network::versions(&reports, LOCAL_BUILD));
-        findings.push(check_policies(&core.membership.members(), &core.names));
+        findings.push(check_policies(&core.membership.members(), &|id| core.naming.display(id)));
         let policy = self.operator().policy().policy;
         findings.extend(policy.and_then(|policy| network::ineffective_rules(policy.ineffective_rules())));
         findings.insert(0, network::node(&health::evaluate(&self.health_facts()).findings));
@@ -96,8 +94,7 @@ impl Node {
             core.membership.members().iter().map(Member::id).filter(|id| *id != local).collect();
         let first = rand::random::<u64>() as usize % others.len().max(1);
         others.rotate_left(first);
-        let targets =
-            others.into_iter().take(PROBED_MAX).map(|id| (display_name(&core.names, id), Target::Id(id)));
+        let targets = others.into_iter().take(PROBED_MAX).map(|id| (core.naming.display(id), Target::Id(id)));
         probe_all(quic, targets.collect()).await
     }
 
@@ -192,9 +189,12 @@ impl Operator<'_> {
     }
 }
 
-pub(super) fn check_policies(members: &[Member], names: &Names) -> CheckupFinding {
+pub(super) fn check_policies(
+    members: &[Member],
+    name_of: &dyn Fn(macula_proto::NodeId) -> String,
+) -> CheckupFinding {
     let policy = |member: &Member| MemberPolicy {
-        name: display_name(names, member.id()),
+        name: name_of(member.id()),
         fingerprint: tags::policy_of(&member.tags).map(String::from),
     };
     network::policies(&members.iter().map(policy).collect::<Vec<_>>())

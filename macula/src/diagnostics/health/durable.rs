@@ -48,7 +48,8 @@ impl Node {
     }
 
     fn live_names(&self) -> BTreeMap<NodeId, String> {
-        let name = |id: NodeId| (id, self.operator().name_of(&id).as_deref().unwrap_or_default().to_owned());
+        let name =
+            |id: NodeId| (id, self.inner.core.naming.label(&id).as_deref().unwrap_or_default().to_owned());
         self.members().iter().map(|member| name(member.id())).collect_tree()
     }
 

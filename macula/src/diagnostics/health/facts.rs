@@ -15,7 +15,6 @@ use macula_transport::QuicTransport;
 
 use crate::Node;
 use crate::data_dir::DataDir;
-use crate::diagnostics::display_name;
 use crate::node::core::task;
 use crate::supervisor::{TaskState, TaskStatus};
 
@@ -76,10 +75,8 @@ impl Node {
             handler_delay: handlers.map(RuntimeProbe::delay),
             topic_cache_size: config.pubsub.max_cache_size,
             is_topic_cache_thrashing: core.pubsub.is_cache_thrashing(),
-            outdated_subscribers: outdated
-                .map(|(id, missed)| (display_name(&core.names, id), missed))
-                .collect(),
-            outdated_publishers: publishers.map(|id| display_name(&core.names, id)).collect(),
+            outdated_subscribers: outdated.map(|(id, missed)| (core.naming.display(id), missed)).collect(),
+            outdated_publishers: publishers.map(|id| core.naming.display(id)).collect(),
             is_procedure_cache_thrashing: core.rpc.is_cache_thrashing(),
             descriptor_shortage: descriptors::shortage(),
             policy_error: self.operator().policy().trouble,

@@ -8,14 +8,13 @@ use macula_membership::{Member, MemberState, Membership as _};
 use macula_proto::NodeId;
 
 use crate::Node;
-use crate::diagnostics::display_name;
 
 impl Node {
     pub(crate) fn network_facts(&self) -> NetworkFacts {
         let core = &self.inner.core;
         let operator = self.operator();
         let local = self.node_id();
-        let name = |id: NodeId| display_name(&core.names, id);
+        let name = |id: NodeId| core.naming.display(id);
         let remotes: HashMap<_, _> = operator.peers().iter().map(|peer| (peer.id, peer.remote)).collect();
         let connection = |id: NodeId| {
             let remote = *remotes.get(&id)?;

@@ -9,7 +9,6 @@ use macula_proto::NodeId;
 use macula_proto::spelling::to_mqtt;
 
 use crate::Node;
-use crate::diagnostics::display_name;
 
 impl Node {
     pub(super) fn scope_check(&self) -> Option<HealthFinding> {
@@ -34,7 +33,9 @@ impl Node {
         let is_named_after_node = !own.is_certified && self.operator().config().scope.name.is_none();
         let uplink = |member: &Member| member.network()?.site;
         for (member, tag) in &claimants {
-            let node = display_name(&core.names, member.id());
+            // The nodes of a scope share their label.
+            let node = self.operator().name_of(&member.id()).filter(|node| **node != *name);
+            let node = node.map_or_else(|| member.id().short(), |node| node.to_string());
             if own.has_fitting_certificate(&member.id()) == Some(false) {
                 return warning(
                     format!(

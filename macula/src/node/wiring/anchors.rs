@@ -31,7 +31,8 @@ pub(crate) fn live(core: &Core) -> Vec<Anchor> {
         if !anchor.is_hub && anchor.hosts.is_empty() {
             return None;
         }
-        anchor.name = claimed_name(&member.tags).map(str::to_owned);
+        anchor.name =
+            core.naming.label_with(&member.id(), claimed_name(&member.tags)).as_deref().map(str::to_owned);
         anchor.is_tunnelled = quic.path_to(&member.id()).is_some_and(|path| path.kind == PathKind::Tunnelled);
         Some(anchor)
     };

@@ -6,7 +6,7 @@ use macula_membership::{Membership, SEGMENT_TAG, TAGS_BYTES_MAX, TAGS_MAX, TIERS
 use macula_proto::NETWORK_TAG;
 use macula_proto::sort::CollectTree as _;
 
-use crate::config::{Config, ConfigError, Origin, Tag};
+use crate::config::{Config, ConfigError, Machine, Origin, Tag};
 use crate::node::core::Core;
 use crate::node::wiring::NO_VOTE_TAG;
 use crate::node::wiring::anchors::HOSTS_TAG;
@@ -15,6 +15,9 @@ use crate::node::wiring::scope::SCOPE_TAG;
 use crate::node::wiring::segments;
 
 pub(crate) const KEY: &str = "node.tags";
+
+/// The name of a server whose machine has none.
+const UNNAMED_SERVER: &str = "server";
 
 /// The reserved tag that carries the digest of the node's policy, if it has one.
 const POLICY_TAG: &str = "@policy";
@@ -170,9 +173,9 @@ fn add(tags: &mut Tags, name: &str, value: String) -> bool {
 /// Returns the tags to publish. Configured tags take priority over reserved ones if space runs out.
 fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) -> Tags {
     let mut tags = to_map(&config.node.tags);
-    let is_chosen = config.entry("node.name").is_ok_and(|entry| entry.origin != Origin::Default);
-    let name = &config.node.name;
-    if is_chosen && !add(&mut tags, NAME_TAG, name.clone()) {
+    if let Some(name) = published_name(config)
+        && !add(&mut tags, NAME_TAG, name.clone())
+    {
         tracing::info!(%name, "the tags leave no room for the node's name, so other members see only its id");
     }
     if let Some((key, value)) = replica_tag
@@ -183,6 +186,18 @@ fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) 
         );
     }
     tags
+}
+
+/// Returns the configured name. A server has to appear in alerts, so without one it is named after its machine.
+pub(crate) fn published_name(config: &Config) -> Option<String> {
+    if config.entry("node.name").is_ok_and(|entry| entry.origin != Origin::Default) {
+        return Some(config.node.name.clone());
+    }
+    (config.fleet.monitor && !config.scope.enabled).then(|| {
+        let host_name =
+            Machine::read().host_name.filter(|name| name != "localhost" && *name != config.node.name);
+        host_name.unwrap_or_else(|| UNNAMED_SERVER.into())
+    })
 }
 
 pub(crate) fn to_map(tags: &[Tag]) -> Tags {

@@ -205,6 +205,26 @@ async fn a_revoked_site_is_offline_until_it_is_retired() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_unnamed_server_has_one_name_and_keeps_its_earlier_alert_topic() {
+    let world = world();
+    let injected = Injected { network: Some(world.internet.clone()), ..Injected::default() };
+    let server = Node::builder().data_dir(world.directory.path()).injected(injected).on_this_runtime();
+    let server = start(server.listen(SERVER).set("fleet.monitor", "true")).await;
+    sleep(MINUTE).await;
+    let listed = server.node().operator().known_sites().remove(0);
+    let name = listed.label().unwrap();
+    assert_ne!(name, "node");
+    for (filter, expected) in [("+", name), ("node", "node")] {
+        let mut alerts = subscriber(&server, clean("alerts"), &format!("$SYS/sites/{filter}")).await;
+        let alerts = received(&mut alerts).await;
+        assert!(
+            matches!(&alerts[..], [one] if one.starts_with(&format!("$SYS/sites/{expected} "))),
+            "{alerts:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_a_changed_will_uses_the_uplink_and_only_with_the_key() {
     let mut costs = Vec::new();
     for is_on in ["false", "true"] {
