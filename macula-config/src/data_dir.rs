@@ -47,6 +47,7 @@
 //!  ├── gateway.redb.reserve   empty space that is released when the disk is full
 //!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
 //!  ├── site-wills/            the wills that a server publishes for missing sites
+//!  ├── handovers/             the sessions that a server keeps for the boards that replace others
 //!  ├── audited-config.json    the values of the last start, for the audit trail
 //!  ├── gateway-usage.json     each user's part of the shared state
 //!  ├── users.made             marks that the users file had users, so that their loss is detected

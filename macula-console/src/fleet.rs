@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use macula::config::fleet::FleetFile;
+use macula::gateway::HandoverStep;
 use macula::mesh::{BoardDecision, FleetTerms, Invite};
 use macula::{Node, NodeId};
 use macula_proto::report;
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
-use crate::input::{Body, Path};
+use crate::input::{Body, Path, Query};
 use crate::request::Request;
 use crate::rollout::Rollout;
 
@@ -121,12 +124,44 @@ pub(crate) async fn replace(request: Request, Path(name): Path<String>) -> Docum
     }
 }
 
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct CollectSessions {
+    /// Whether to include the messages on topics that do not leave the site.
+    #[serde(default)]
+    private: bool,
+}
+
+pub(crate) async fn collect_sessions(
+    request: Request,
+    Path(name): Path<String>,
+    Query(CollectSessions { private }): Query<CollectSessions>,
+) -> Document<api::SessionHandover> {
+    let (board, _) = marked_board(&request.node, &name)?;
+    let handover = match request.node.operator().gateway() {
+        Some(gateway) => {
+            gateway.hand_over_board(board, HandoverStep::Collect { includes_private: private }).await?
+        }
+        None => None,
+    };
+    let counts = handover.unwrap_or_default();
+    json(api::SessionHandover {
+        is_listed: handover.is_some(),
+        is_online: request.node.members().iter().any(|member| member.id() == board),
+        stored_messages: counts.stored_messages,
+        missing_messages: counts.missing_messages,
+        private_messages: counts.private_messages,
+    })
+}
+
 pub(crate) async fn keep(request: Request, Path(name): Path<String>) -> Document<()> {
-    let replaced = request.node.operator().mesh().replaced_boards();
-    match replaced.iter().find(|(_, scope)| scope.eq_ignore_ascii_case(&name)) {
-        Some((board, name)) => decide(&request, *board, name, BoardDecision::Cancel).await,
-        None => Err(Failure::not_found(format!("the site `{name}` is not marked for replacement"))),
-    }
+    let (board, name) = marked_board(&request.node, &name)?;
+    decide(&request, board, &name, BoardDecision::Cancel).await
+}
+
+fn marked_board(node: &Node, name: &str) -> Result<(NodeId, String), Failure> {
+    let mut replaced = node.operator().mesh().replaced_boards().into_iter();
+    let found = replaced.find(|(_, scope)| scope.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| Failure::not_found(format!("the site `{name}` is not marked for replacement")))
 }
 
 async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDecision) -> Document<()> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use data_encoding::BASE32_NOPAD;
 use macula::config::fleet::{FleetFile, is_hash};
+use macula::gateway::HandoverStep;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::{Member, Node, NodeId, WeakNode};
 use macula_proto::erase::boxed;
@@ -242,7 +243,17 @@ impl Rollout {
             let is_successor =
                 |id: &NodeId| *id != old && node.members().iter().any(|member| member.id() == *id);
             let Some(new) = mesh.boards_named(&name).into_iter().find(is_successor) else { continue };
-            if has_sessions(old) && !assigned.contains(&new) {
+            // A board that is still running keeps its sessions and its commands until it is retired.
+            let is_absent = node.members().iter().all(|member| member.id() != old);
+            if has_sessions(old) && is_absent && !assigned.contains(&new) {
+                // The messages in its sessions are older than those in its backlog.
+                if let Some(gateway) = operator.gateway()
+                    && let Err(error) =
+                        gateway.hand_over_board(old, HandoverStep::Deliver { successor: new }).await
+                {
+                    tracing::info!(%name, %error, "could not give a new board the old one's sessions; retrying");
+                    continue;
+                }
                 let assigning = operator.assign_durable(node.realm(), old, GATEWAY_SUBSCRIPTION, new);
                 assigned.extend(assigning.await.ok().map(|()| new));
             }

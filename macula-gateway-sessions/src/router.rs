@@ -281,11 +281,8 @@ impl Router {
             }
             let mut cursors = self.cursors.lock();
             let Some(arrival) = cursors.take_durable(message.publisher, position) else { return };
-            let adoption = OutboxPosition::adoption_of(message);
             let is_recipient = |it: &&Recipient| {
-                it.is_durable()
-                    && (arrival == Arrival::Direct
-                        || it.session.takes_adopted(&message.topic, arrival, adoption))
+                it.is_durable() && (arrival == Arrival::Direct || it.session.takes_adopted(message, arrival))
             };
             if arrival != Arrival::Repeated || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {

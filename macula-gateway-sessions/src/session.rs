@@ -10,6 +10,7 @@
 //!
 //! ```text
 //!   Attached                  attached.rs       a connection's handle to its session
+//!   BoardReplacement          replacement.rs    sessions that pass from a site's old board to its new one
 //!   Sessions                  sessions.rs       attachment and expiry
 //!     │                       restore.rs        sessions from an earlier run
 //!     │                       revocation.rs     changes of users and of the policy
@@ -35,6 +36,7 @@
 //!           ├ Spill           spill.rs          the rest of a long queue, on disk
 //!           ├ Exchanges       ../exchanges.rs   QoS 2 messages from the client
 //!           ├ Starts          start.rs          subscriptions that wait for retained values
+//!           │                 claimed.rs        subscriptions that have claimed a replaced board's messages
 //!           ├ DeferredValues  deferred.rs       large retained values that remain to be loaded
 //!           ├ Ownership       takeover.rs       changes of owner
 //!           │                 adoption.rs       backlogs that publishers have stored for previous owners
@@ -56,6 +58,7 @@
 mod activity;
 mod adoption;
 mod attached;
+mod claimed;
 mod claims;
 mod clean_starts;
 mod comparison;
@@ -75,6 +78,7 @@ mod permissions;
 mod presence;
 mod queue;
 mod refresh;
+mod replacement;
 mod replica;
 mod replication;
 mod restore;
@@ -100,6 +104,7 @@ mod warnings;
 mod wills;
 
 pub use attached::{Attached, Next};
+pub use replacement::BoardReplacement;
 pub use sessions::Sessions;
 pub use state::Session;
 pub use types::SessionInfo;

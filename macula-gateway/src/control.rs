@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use macula::NodeId;
 use macula::gateway::{
-    ClientInfo, ClientReport, ClientRequest, GatewayHooks, GatewayListener, MeshLink, UserError,
+    ClientInfo, ClientReport, ClientRequest, GatewayHooks, GatewayListener, HandoverStep, MeshLink,
+    SessionHandover, UserError,
 };
 use macula_gateway_core::client_admin;
 use macula_gateway_core::clock;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::quota::REFUSAL_REPORTED_FOR;
+use macula_gateway_core::session::BoardReplacement;
 use macula_gateway_core::users::{UsersError, UsersFile};
 use macula_links::Links;
 use macula_proto::UnixMillis;
@@ -31,6 +33,7 @@ use crate::listen::Ports;
 pub(crate) struct GatewayControl {
     hub: Weak<Hub>,
     ports: Weak<Ports>,
+    replacement: Weak<BoardReplacement>,
     runtime: Handle,
     heartbeat: Arc<Heartbeat>,
     /// Cancelled once all clients have disconnected and their sessions are persisted.
@@ -42,13 +45,15 @@ impl GatewayControl {
     pub(crate) fn new(
         hub: &Arc<Hub>,
         ports: &Arc<Ports>,
+        replacement: &Arc<BoardReplacement>,
         heartbeat: Arc<Heartbeat>,
         over: &CancellationToken,
     ) -> Arc<Self> {
         let hub = Arc::downgrade(hub);
         let ports = Arc::downgrade(ports);
+        let replacement = Arc::downgrade(replacement);
         let runtime = Handle::current();
-        Arc::new(Self { hub, ports, runtime, heartbeat, over: over.clone() })
+        Arc::new(Self { hub, ports, replacement, runtime, heartbeat, over: over.clone() })
     }
 
     fn users_file(hub: &Hub) -> Result<UsersFile, UserError> {
@@ -217,6 +222,17 @@ impl GatewayHooks for GatewayControl {
         Box::pin(async move {
             let Some(hub) = self.hub.upgrade() else { return Vec::new() };
             hub.sessions.host().depart(within).await
+        })
+    }
+
+    fn hand_over_board(
+        &self,
+        board: NodeId,
+        step: HandoverStep,
+    ) -> BoxFuture<'_, Result<Option<SessionHandover>, macula::Error>> {
+        Box::pin(async move {
+            let replacement = self.replacement.upgrade().ok_or(macula::Error::Closed)?;
+            replacement.hand_over(board, step).await
         })
     }
 

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use macula::{Node, NodeBuilder};
 use macula_gateway_core::hub::{Hub, Service};
+use macula_gateway_core::session::BoardReplacement;
 use macula_gateway_core::statistics::Statistics;
 use macula_links::Links;
+use macula_proto::erase::boxed;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -91,6 +93,7 @@ pub(crate) struct Gateway {
     ports: Arc<Ports>,
     heartbeat: Arc<Heartbeat>,
     usage: UsageFile,
+    replacement: Arc<BoardReplacement>,
     /// Cancelled once all clients have disconnected and their sessions are persisted.
     over: CancellationToken,
 }
@@ -113,10 +116,12 @@ impl Gateway {
         let over = CancellationToken::new();
         let heartbeat = Arc::new(Heartbeat::new());
         ports.start().await?;
-        if !hub.node.operator().attach_gateway(GatewayControl::new(&hub, &ports, heartbeat.clone(), &over)) {
+        let replacement = BoardReplacement::start(&hub.sessions);
+        let control = GatewayControl::new(&hub, &ports, &replacement, heartbeat.clone(), &over);
+        if !hub.node.operator().attach_gateway(control) {
             return Err(GatewayError::Twice);
         }
-        Ok(Self { hub, ports, heartbeat, usage, over })
+        Ok(Self { hub, ports, heartbeat, usage, replacement, over })
     }
 
     /// Serves clients until the gateway is stopped.
@@ -131,6 +136,7 @@ impl Gateway {
         // Clients that are still connected after the timeout are dropped.
         let _ = timeout(DISCONNECT_TIMEOUT, self.hub.clients.wait_until_empty()).await;
         let _ = timeout(WILL_TIMEOUT, self.hub.sessions.wills().wills_are_out()).await;
+        boxed(self.replacement.stop()).await;
         self.hub.sessions.host().close().await;
         self.usage.save(&self.hub).await;
         self.over.cancel();

@@ -58,6 +58,8 @@ pub struct Environment {
     pub liveness: Arc<dyn Liveness>,
 }
 
+type PredecessorLookup = Box<dyn Fn(&NodeId) -> Option<NodeId> + Send + Sync>;
+
 /// Transport-independent state of the service.
 pub(crate) struct Shared {
     pub(crate) me: NodeId,
@@ -104,6 +106,12 @@ pub(crate) struct Shared {
     pub(crate) collection_secs: AtomicU64,
     /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
     pub(crate) assignment_awaited_since: OnceLock<Instant>,
+    /// The time until which the proxy [takes no messages](Durable::pause_proxy) from other nodes.
+    pub(crate) proxy_paused_until: Mutex<Option<Instant>>,
+    /// See [`Durable::set_predecessors`].
+    pub(crate) predecessor_of: OnceLock<PredecessorLookup>,
+    /// The time for which each new board's messages have been [held back](Self::holds_back).
+    pub(crate) held_back: Mutex<Vec<(NodeId, Duration)>>,
     /// The patterns of the proxy's own clients, if the node has a scope.
     pub(crate) client_patterns: Mutex<Vec<Pattern>>,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
@@ -165,6 +173,9 @@ impl<T: Transport> Durable<T> {
             has_claims: Notify::new(),
             collection_secs: AtomicU64::new(0),
             assignment_awaited_since: OnceLock::new(),
+            proxy_paused_until: Mutex::default(),
+            predecessor_of: OnceLock::new(),
+            held_back: Mutex::default(),
             client_patterns: Mutex::default(),
             peer_connected: Notify::new(),
             metrics,
@@ -338,6 +349,19 @@ impl<T: Transport> Durable<T> {
     /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(&self, realm: &Realm) -> bool {
         self.shared.is_replacement(realm)
+    }
+
+    /// Sets the function that returns the board which a node is about to replace. The messages for that node's proxy then
+    /// wait until it has adopted the old board's backlog, or for five minutes. Only the first call has an effect.
+    pub fn set_predecessors(&self, lookup: Box<dyn Fn(&NodeId) -> Option<NodeId> + Send + Sync>) {
+        let _ = self.shared.predecessor_of.set(lookup);
+    }
+
+    /// Makes other nodes keep their further messages for this node's proxy for `duration`.
+    pub fn pause_proxy(&self, duration: Duration) {
+        // A batch that is being stored is complete before this returns.
+        let _ledger = self.shared.store.ledger();
+        *self.shared.proxy_paused_until.lock() = Instant::now().checked_add(duration);
     }
 
     /// Records that this node was restored from a backup. For the next hour with peers, it keeps all messages for its proxy,

@@ -15,7 +15,7 @@ pub use self::clients::{
     ClientAction, ClientDetails, ClientReport, ClientRequest, ClientRequestError, ClientSubscription,
     ClientWill,
 };
-use crate::BoxFuture;
+use crate::{BoxFuture, Error};
 
 /// The procedure that gateways use to transfer client sessions and to answer a [`ClientRequest`].
 ///
@@ -26,6 +26,10 @@ pub const SESSIONS_PROCEDURE: &str = "-_24gateway.sessions";
 /// The procedure through which the gateways of a scope upload wills to a server with `fleet.wills`. Like
 /// [`SESSIONS_PROCEDURE`], it needs no right in the policy.
 pub const WILLS_PROCEDURE: &str = "-_24gateway.wills";
+
+/// The procedure through which a server passes the sessions of a site's board to the one that replaces it. Like
+/// [`SESSIONS_PROCEDURE`], it needs no right in the policy.
+pub const HANDOVER_PROCEDURE: &str = "-_24gateway.handover";
 
 /// The prefix of all procedures that gateways and plugin hosts use among themselves.
 /// Clients, links and plugins cannot call or serve them.
@@ -142,9 +146,59 @@ pub trait GatewayHooks: Send + Sync + 'static {
         Box::pin(async { Vec::new() })
     }
 
+    /// Carries out a step in passing the persistent sessions of a site's `board` to its successor. Returns the state that results,
+    /// or `None` if the board has never listed its sessions to this node.
+    ///
+    /// # Errors
+    /// Fails if a board has not answered, or the disk fails. The step can then be repeated.
+    fn hand_over_board(
+        &self,
+        _board: NodeId,
+        _step: HandoverStep,
+    ) -> BoxFuture<'_, Result<Option<SessionHandover>, Error>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Shuts down gracefully by notifying the clients and forwarding their pending messages. The node waits
-    /// up to three seconds for this.
+    /// up to three seconds for this. A site's node adds half of `state.handover_timeout`.
     fn close(&self) -> BoxFuture<'_, ()>;
+}
+
+/// A step of [`GatewayHooks::hand_over_board`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandoverStep {
+    /// Updates the server's copies of the sessions, if the board is marked for replacement and can be reached. A server also
+    /// does that by itself.
+    Collect {
+        /// Whether the copies include, from now on, the messages on topics that do not leave the site.
+        includes_private: bool,
+    },
+    /// Gives the copies to the new board.
+    Deliver {
+        /// The new board.
+        successor: NodeId,
+    },
+    /// Stops the flow of messages to the old board, and collects and delivers its sessions once more. Copies that the new
+    /// board does not accept then count as missing.
+    Finish {
+        /// The new board.
+        successor: NodeId,
+    },
+}
+
+/// The messages that wait in the persistent sessions of a board, as its server knows them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SessionHandover {
+    /// Number of messages that the server has for the new board.
+    pub stored_messages: u64,
+    /// Number of messages that only the old board has.
+    pub missing_messages: u64,
+    /// The part of `missing_messages` whose topics do not leave the site.
+    pub private_messages: u64,
+    /// Whether the board has accepted no message since, because it has stopped in order or is being retired.
+    pub is_final: bool,
 }
 
 /// An error from reading or changing the gateway's users.

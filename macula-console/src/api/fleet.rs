@@ -116,3 +116,20 @@ pub struct WaitingBoard {
     /// Whether another site has the name. Otherwise the board only lacks an approval.
     pub is_name_taken: bool,
 }
+
+/// The messages that wait in the persistent sessions of a board that is being replaced. Response to
+/// `POST /v1/fleet/replacements/{name}/sessions`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SessionHandover {
+    /// Whether the board has listed its sessions. Otherwise the numbers are 0.
+    pub is_listed: bool,
+    /// Whether the board is a member.
+    pub is_online: bool,
+    /// Number of messages that the server has for the new board.
+    pub stored_messages: u64,
+    /// Number of messages that only the old board has.
+    pub missing_messages: u64,
+    /// The part of `missing_messages` whose topics do not leave the site.
+    pub private_messages: u64,
+}

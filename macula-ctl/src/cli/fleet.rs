@@ -45,6 +45,9 @@ pub(crate) enum FleetCommand {
         /// Keep the site's board after all
         #[arg(long)]
         cancel: bool,
+        /// Let the server also pass on the waiting messages on topics that the site does not export
+        #[arg(long, conflicts_with = "cancel")]
+        private: bool,
     },
     /// Delete a stopped node's key and data, so that its card can be cloned
     Reset {

@@ -3,6 +3,7 @@
 mod apply;
 mod image;
 mod init;
+mod replace;
 
 use hyper::Method;
 use macula::data_dir::{BaseDirs, DataDir};
@@ -45,14 +46,10 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
             decide(Method::PUT, "approvals", &board, "approved; the board asks again within two minutes")
                 .await
         }
-        FleetCommand::Replace { name, cancel: true } => {
+        FleetCommand::Replace { name, cancel: true, .. } => {
             decide(Method::DELETE, "replacements", &name, "the site keeps its board").await
         }
-        FleetCommand::Replace { name, .. } => {
-            let outcome = "the next board that enrols here with this name takes over the site, and the old one is then retired\n\
-                 readings that the old board has not delivered by then are lost";
-            decide(Method::PUT, "replacements", &name, outcome).await
-        }
+        FleetCommand::Replace { name, private, .. } => replace::replace(&node().await?, &name, private).await,
         FleetCommand::Reset { yes, stopped } => reset(global, &stopped, yes).await,
     }
 }

@@ -22,9 +22,8 @@ pub trait Subscriber: Any + Send + Sync {
     /// Returns whether the session outlives its connection and its gateway.
     fn is_persistent(&self) -> bool;
 
-    /// Returns whether the session wants a message that a publisher had stored for another gateway. `adoption` is the
-    /// number of the ADOPT directive with which this gateway asked for that backlog.
-    fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool;
+    /// Returns whether the session wants a message that a publisher had stored for another gateway.
+    fn takes_adopted(&self, message: &Message, arrival: Arrival) -> bool;
 
     /// Returns whether a client is attached.
     fn is_connected(&self) -> bool;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula::pubsub::durable::OutboxPosition;
-use macula::{Name, NodeId};
+use macula::{Message, NodeId};
 
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
@@ -38,10 +38,23 @@ impl Sessions {
 }
 
 impl Session {
-    pub(super) fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool {
+    pub(super) fn takes_adopted(&self, message: &Message, arrival: Arrival) -> bool {
+        let topic = &message.topic;
+        let adoption = OutboxPosition::adoption_of(message);
         let state = self.state.lock();
+        let has_claimed = state.pending.claimed.matches(topic);
+        // A session of an earlier run does not know which of this node's messages it has had.
+        let node = state.replication.node();
+        if state.is_restored
+            && !has_claimed
+            && message.publisher == node.node_id()
+            && node.operator().proxy().is_replacement()
+        {
+            return false;
+        }
         if adoption == OutboxPosition::CLAIMED {
-            return !state.has_started_clean && !state.ownership.is_copy();
+            let is_its_round = !has_claimed || state.starts.is_claiming(topic);
+            return is_its_round && !state.has_started_clean && !state.ownership.is_copy();
         }
         let mut moved = state.subscriptions.values().filter(|it| it.provenance != Provenance::Client);
         // A rebuilt gateway inherits messages for the new sessions of its former clients.

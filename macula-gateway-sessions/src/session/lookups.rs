@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::pubsub::Pattern;
+use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
+use super::claims::ClaimRounds;
 use super::host::Host;
 use super::start::StartId;
 use super::state::Session;
@@ -19,13 +21,21 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct Lookups {
     pub(super) host: Arc<Host>,
+    pub(super) claims: Arc<ClaimRounds>,
     /// The lookups that began since the last call to [`lookups_so_far`](Self::lookups_so_far).
     recent: Mutex<TaskTracker>,
 }
 
 impl Lookups {
     pub(super) fn new(host: Arc<Host>) -> Self {
-        Self { host, recent: Mutex::default() }
+        Self { host, claims: Arc::default(), recent: Mutex::default() }
+    }
+
+    /// [Claims](super::claims) the collected messages that match `pattern`, and holds the session's other matching messages
+    /// until those are queued. This involves only the local disk.
+    pub(super) fn claim_in_order(&self, session: &Arc<Session>, pattern: &Pattern) {
+        let served = self.claims.add(&self.host, session, pattern);
+        tokio::spawn(boxed(self.track_lookup(session.clone(), served.cancelled_owned())));
     }
 
     /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far) for as long as it may hold the

@@ -93,6 +93,7 @@ impl Sessions {
                 .subscriptions
                 .set_charge(Some(self.host().quotas().subscriptions.user(&name.user).charge(0)));
         }
+        state.is_restored = true;
         state.queue.remember();
         state.queue.restore(queue);
         let completed = match record.revisions {

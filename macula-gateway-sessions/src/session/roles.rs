@@ -31,8 +31,8 @@ impl Subscriber for Session {
         self.is_persistent()
     }
 
-    fn takes_adopted(&self, topic: &Name, arrival: Arrival, adoption: u64) -> bool {
-        self.takes_adopted(topic, arrival, adoption)
+    fn takes_adopted(&self, message: &Message, arrival: Arrival) -> bool {
+        self.takes_adopted(message, arrival)
     }
 
     fn is_connected(&self) -> bool {

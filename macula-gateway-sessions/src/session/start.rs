@@ -86,17 +86,19 @@ impl Starts {
         id
     }
 
-    /// Like [`begin`](Self::begin), for a wait during which claimed messages have to pass.
-    pub(super) fn begin_claim(&mut self, pattern: Pattern) -> StartId {
-        let id = self.begin(pattern);
-        self.begun.last_mut().expect("it has just begun").is_claim = true;
-        id
+    /// Lets the claimed messages that match a lookup's pattern pass from now on.
+    pub(super) fn admit_claimed(&mut self, id: StartId) {
+        self.begun.iter_mut().filter(|start| start.id == id).for_each(|start| start.is_claim = true);
+    }
+
+    /// Returns whether claimed messages on `topic` are [admitted](Self::admit_claimed).
+    pub(super) fn is_claiming(&self, topic: &Name) -> bool {
+        self.begun.iter().any(|start| start.is_claim && start.pattern.matches(topic))
     }
 
     /// Returns whether `message` is a claimed one, for which the held messages wait.
     pub(super) fn awaits(&self, message: &Message) -> bool {
-        self.begun.iter().any(|start| start.is_claim)
-            && OutboxPosition::adoption_of(message) == OutboxPosition::CLAIMED
+        self.is_claiming(&message.topic) && OutboxPosition::adoption_of(message) == OutboxPosition::CLAIMED
     }
 
     /// Returns whether any lookup is in progress.

@@ -18,6 +18,7 @@ use macula_mqtt::QoS;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::activity::{ActiveNames, TrackedMutex};
+use super::claimed::ClaimedPatterns;
 use super::deferred::DeferredValues;
 use super::losses::{LossCounter, Losses};
 use super::own_messages::OwnMessages;
@@ -84,6 +85,8 @@ pub(super) struct SessionState {
     pub(super) last_acknowledged: u64,
     /// Whether the client has discarded its earlier messages since this process began, including any unclaimed ones.
     pub(super) has_started_clean: bool,
+    /// Whether an earlier run has stored the session.
+    pub(super) is_restored: bool,
 }
 
 /// Items that wait for the client or another gateway. Most sessions never have any.
@@ -100,6 +103,7 @@ pub(super) struct Pending {
     promised: BTreeMap<u64, Message>,
     pub(super) to_release: Unreleased,
     own: OwnMessages,
+    pub(super) claimed: ClaimedPatterns,
 }
 
 impl Empty for Pending {
@@ -111,6 +115,7 @@ impl Empty for Pending {
         promised: BTreeMap::new(),
         to_release: Unreleased::NONE,
         own: OwnMessages::NONE,
+        claimed: ClaimedPatterns::NONE,
     };
 }
 
@@ -153,6 +158,7 @@ impl Session {
             last_acknowledged: 0,
             is_slow: false,
             has_started_clean: false,
+            is_restored: false,
         };
         Arc::new_cyclic(|me| Self { id, name, state: TrackedMutex::new(state(me), active) })
     }
@@ -504,7 +510,22 @@ impl SessionState {
         }
     }
 
+    /// Returns whether this node has published a message before the session [claimed](super::claims) it, and the session
+    /// already has a later one.
+    fn is_late_own(&mut self, message: &Message) -> bool {
+        let me = self.replication.node().node_id();
+        if self.pending.claimed.is_empty() || message.publisher != me {
+            return false;
+        }
+        let position = OutboxPosition::of(message, &me);
+        self.pending.claimed.record_own(&message.topic, position.map(|it| it.sequence))
+            && position.is_some_and(|it| it.copy.is_adopted())
+    }
+
     pub(super) fn enqueue(&mut self, incoming: Incoming, message: &Message) {
+        if self.is_late_own(message) {
+            return;
+        }
         let was_delivered = self.starts.allocated().is_some_and(|starts| starts.was_delivered(message));
         // A later value does not replace a message that a persistent session is owed.
         let is_owed = incoming.qos > QoS::AtMostOnce && self.is_persistent();

@@ -109,20 +109,17 @@ impl Sessions {
     ) -> Option<Shortfall> {
         let turn = session.state.lock().pending.transfers.turn();
         let _guard = turn.clone().lock_owned().await;
-        let mut transfer = Transfer {
-            sessions: self,
-            session,
-            holder,
-            is_offer,
-            turn,
-            listed: Holdings::default(),
-            keys: Vec::new(),
-            inserted: 0,
-            dropped: Shortfall::default(),
-        };
+        let mut transfer = Transfer { is_offer, ..Transfer::new(self, session, holder, turn) };
         let is_complete = transfer.run().await.is_some();
         tracing::debug!(client = %session.name.label(), gateway = %holder.short(), is_complete, "fetched a session's messages");
         is_complete.then_some(transfer.dropped)
+    }
+
+    /// Sorts in the messages of a snapshot that has a whole backlog, and returns whether that has succeeded.
+    pub(super) async fn queue_snapshot(&self, session: &Arc<Session>, snapshot: Snapshot) -> bool {
+        let turn = session.state.lock().pending.transfers.turn();
+        let _guard = turn.clone().lock_owned().await;
+        Transfer::new(self, session, self.node().node_id(), turn).queue_all(snapshot).await.is_some()
     }
 
     /// Finishes the handover that a restart has interrupted. The spill must be paused.
@@ -176,6 +173,42 @@ impl Sessions {
 }
 
 impl<'a> Transfer<'a> {
+    fn new(sessions: &'a Sessions, session: &'a Arc<Session>, holder: NodeId, turn: Turn) -> Self {
+        Self {
+            sessions,
+            session,
+            holder,
+            is_offer: false,
+            turn,
+            listed: Holdings::default(),
+            keys: Vec::new(),
+            inserted: 0,
+            dropped: Shortfall::default(),
+        }
+    }
+
+    async fn queue_all(&mut self, mut snapshot: Snapshot) -> Option<()> {
+        drop(self.session.inventoried().await?);
+        {
+            let mut state = self.state()?;
+            state.merge_completed(&snapshot);
+            let bytes = snapshot.queue.iter().map(|saved| saved.delivery.message.payload.bytes.len()).sum();
+            let fits =
+                snapshot.queue.len() <= state.queue.limits.messages && state.queue.limits.bytes >= bytes;
+            if state.spill.is_empty() && (fits || !state.spill.can_prepend(&state.stored)) {
+                self.merge_queue(&mut state, &snapshot);
+                return Some(());
+            }
+            state.spill.can_prepend(&state.stored).then_some(())?;
+            state.spill.pause();
+            state.spill_queue_after(&snapshot.queue);
+        }
+        snapshot.queue.reverse();
+        let copied = self.prepend(snapshot.queue, None);
+        self.sort_and_resume_spill();
+        copied
+    }
+
     async fn run(&mut self) -> Option<()> {
         let summary = self.fetch(Part::Summary).await?;
         self.merge_subscriptions(&summary)?;
@@ -208,6 +241,11 @@ impl<'a> Transfer<'a> {
             state.spill_queue_after(&first.queue);
         }
         let copied = self.copy_to_spill(first).await;
+        self.sort_and_resume_spill();
+        copied
+    }
+
+    fn sort_and_resume_spill(&mut self) {
         let mut state = self.session.state.lock();
         if (1..state.spill.messages()).contains(&self.inserted) {
             self.keys.reverse();
@@ -215,7 +253,6 @@ impl<'a> Transfer<'a> {
             state.stored.sort_spill(&mut state.queue, std::mem::take(&mut self.keys));
         }
         state.resume_spill();
-        copied
     }
 
     async fn copy_to_spill(&mut self, mut snapshot: Snapshot) -> Option<()> {
@@ -494,7 +531,7 @@ impl Session {
     }
 
     /// Returns the entries of the spill that precede the offset `before`, newest first.
-    async fn spill_page(&self, before: SpillOffset) -> Option<Snapshot> {
+    pub(super) async fn spill_page(&self, before: SpillOffset) -> Option<Snapshot> {
         let writer = self.state.lock().stored.writer.clone()?;
         let page = writer.read_spill_before(before).await?;
         let saved = |Incoming { message, qos, retain, identifiers }| SavedDelivery {

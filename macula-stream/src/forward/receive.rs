@@ -10,7 +10,7 @@ use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::SessionError;
 use super::barrier::MARK_BYTES;
@@ -69,6 +69,9 @@ pub(crate) async fn receive(
     let has_room = async {
         if receiver.is_proxy {
             shared.await_assignment().await;
+            while let Some(until) = shared.proxy_pause() {
+                sleep_until(until).await;
+            }
         }
         shared.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
@@ -320,6 +323,9 @@ impl<'a> Receiver<'a> {
         }
         let mut missed = 0;
         let mut ledger = store.ledger();
+        if self.is_proxy && self.from != self.shared.me && self.shared.proxy_pause().is_some() {
+            return Ok(false);
+        }
         if !self.has_room(&ledger, bytes)? {
             self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);

@@ -125,6 +125,10 @@ impl<T: Transport> Forwarder<T> {
                 let _ = timeout(RETRY_DELAY, peer_connected).await;
                 continue;
             }
+            if self.shared.holds_back(self.reader, RETRY_DELAY) {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
             let ended = match is_local {
                 true => self.pass_to_local(&route, &rights).await,
                 false => self.session(&mut route, &mut rights, &mut is_reopened).await,

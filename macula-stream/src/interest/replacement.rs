@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use macula_proto::wire::DurableAction;
 use macula_proto::{Access, Action, NodeId, Realm};
 use macula_pubsub::Pattern;
 use tokio::time::{Instant, sleep};
@@ -13,12 +14,15 @@ use super::announcement::Announcement;
 use super::registry::find_subscription;
 use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::service::Shared;
-use crate::store::{Destination, node_key};
+use crate::store::{Destination, ReaderId, node_key};
 use crate::unclaimed;
 
 /// Maximum time for which publishers wait until a new board is assigned its predecessor's backlog. It may instead be a
 /// further gateway of its scope.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time for which a publisher holds back the messages for a new board that it can reach.
+const HOLD_TIMEOUT: Duration = Duration::from_mins(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -63,6 +67,45 @@ impl Shared {
         {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns the time until which the proxy takes no messages from other nodes, if it is paused.
+    pub(crate) fn proxy_pause(&self) -> Option<Instant> {
+        self.proxy_paused_until.lock().filter(|until| Instant::now() < *until)
+    }
+
+    /// Returns whether the forwarder of a new board's proxy must wait for `delay`, because the board has yet to adopt its
+    /// predecessor's backlog.
+    pub(crate) fn holds_back(&self, reader: ReaderId, delay: Duration) -> bool {
+        let is_proxy = |it: &Destination| it.definition.is_proxy() && !it.is_closed && !it.is_inherited();
+        let owner = self
+            .store
+            .ledger()
+            .reader(reader)
+            .filter(|it| is_proxy(&it.destination))
+            .and_then(|it| it.destination.remote_owner());
+        let Some(board) = owner else { return false };
+        let mut predecessors = Vec::from_iter(self.predecessor_of.get().and_then(|lookup| lookup(&board)));
+        let table = self.table.lock();
+        let orders_of = |node: &NodeId| table.get(node).into_iter().flat_map(|it| &it.list.orders);
+        let assigned = orders_of(&self.me)
+            .filter(|it| it.action() == DurableAction::Assign && it.successor == node_key(board.as_bytes()));
+        let assigned = assigned.filter_map(|it| Some(table.by_key(it.owner)?.owner));
+        predecessors.extend(assigned.filter(|old| !self.liveness.is_present(old)));
+        predecessors.retain(|old| orders_of(&board).all(|it| it.owner != node_key(old.as_bytes())));
+        let is_awaited = |it: &Destination| {
+            is_proxy(it) && it.remote_owner().is_some_and(|old| predecessors.contains(&old))
+        };
+        let must_wait = !predecessors.is_empty()
+            && self.store.ledger().readers().any(|(_, it)| is_awaited(&it.destination));
+        drop(table);
+        let mut held_back = self.held_back.lock();
+        let waited =
+            held_back.extract_if(.., |(id, _)| *id == board).map(|(_, waited)| waited).sum::<Duration>();
+        if must_wait {
+            held_back.push((board, waited + delay));
+        }
+        must_wait && waited < HOLD_TIMEOUT
     }
 
     /// Returns whether the scope has an absent proxy that this node has neither met nor succeeded.

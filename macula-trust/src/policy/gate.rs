@@ -50,7 +50,7 @@ pub struct NodeGate {
     /// The embedding application's gate.
     application: Arc<dyn Gate>,
     /// The procedures that every member of a realm may call and register, regardless of the policy.
-    exempt_procedures: [Option<&'static str>; 2],
+    exempt_procedures: [Option<&'static str>; 3],
     pub(crate) sealer: RealmSealer,
     denials: DenialLog,
     /// Number of denied requests from other nodes, by the stage that denied them.
@@ -119,7 +119,7 @@ impl NodeGate {
             generation: AtomicU64::new(0),
             consent: Mutex::default(),
             application,
-            exempt_procedures: [None; 2],
+            exempt_procedures: [None; 3],
             sealer: RealmSealer::default(),
             denials: DenialLog::of(events),
             decided: Family::default(),
@@ -136,7 +136,14 @@ impl NodeGate {
     /// Like [`exempt_procedure`](Self::exempt_procedure), for two procedures.
     #[must_use]
     pub const fn exempt_procedures(mut self, first: &'static str, second: &'static str) -> Self {
-        self.exempt_procedures = [Some(first), Some(second)];
+        self.exempt_procedures = [Some(first), Some(second), None];
+        self
+    }
+
+    /// Adds a third procedure to the [exempt ones](Self::exempt_procedures).
+    #[must_use]
+    pub const fn also_exempt(mut self, name: &'static str) -> Self {
+        self.exempt_procedures[2] = Some(name);
         self
     }
 

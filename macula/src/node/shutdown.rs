@@ -32,6 +32,8 @@ pub(crate) async fn shutdown(node: &Node) {
     use crate::node::core::task::{
         BOOTSTRAP, BRIDGE, COORDINATION, DIRECTORY, DURABLE, MEMBERSHIP, PUBSUB, RPC, STATE, TRANSPORT,
     };
+    // A site's gateway may have to hand its sessions to a server once its clients are gone.
+    let upload_timeout = if core.scope.is_some() { node.session_handover_timeout() } else { Duration::ZERO };
     Shutdown::new()
         .stage(
             "hand over sessions",
@@ -39,7 +41,7 @@ pub(crate) async fn shutdown(node: &Node) {
             node.hand_over_sessions(),
         )
         // Disconnect gateway clients and forwarded connections while the layers that they use are still running.
-        .stage("close listeners", STAGE_TIMEOUT, async {
+        .stage("close listeners", STAGE_TIMEOUT + upload_timeout, async {
             core.is_forwarding_stopped.send_replace(true);
             if let Some(gateway) = inner.gateway.get() {
                 gateway.close().await;

@@ -34,6 +34,12 @@ pub(crate) struct Departure {
     had_peers: Mutex<bool>,
 }
 
+impl Departure {
+    pub(crate) fn forget_session(&self, name: &str) {
+        self.sessions.lock().retain(|session| session.name != name);
+    }
+}
+
 impl Node {
     /// Waits until another gateway has the backlog of each persistent session, and records those that none has.
     pub(crate) async fn hand_over_sessions(&self) {

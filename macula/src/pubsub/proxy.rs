@@ -14,7 +14,7 @@ use macula_rpc::{Call, Handler, HandlerError, RegisterOptions, Registration, Rep
 pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
 
-use crate::gateway::{SESSIONS_PROCEDURE, WILLS_PROCEDURE};
+use crate::gateway::{HANDOVER_PROCEDURE, SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::wiring::scope::ScopeTag;
 use crate::node::wiring::tags::{GATEWAY_TAG, WILLS_TAG, set_reserved};
 use crate::{Answer, BoxFuture, Error, Node, Operator, Publish};
@@ -22,7 +22,7 @@ use crate::{Answer, BoxFuture, Error, Node, Operator, Publish};
 /// Timeout for looking up a topic's subscribers.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The handler of [`WILLS_PROCEDURE`].
+/// The handler of [`WILLS_PROCEDURE`] or [`HANDOVER_PROCEDURE`].
 pub type WillsHandler = Box<dyn Fn(Call) -> BoxFuture<'static, Result<Reply, HandlerError>> + Send + Sync>;
 
 /// A node in its role as a proxy. Its methods use the node's first realm.
@@ -131,6 +131,35 @@ impl Proxy<'_> {
             set_reserved(core, WILLS_TAG, Some(self.realm_tag()));
         }
         Ok(registration)
+    }
+
+    /// Serves [`HANDOVER_PROCEDURE`].
+    ///
+    /// # Errors
+    /// Fails if the procedure cannot be registered.
+    pub fn serve_handovers(self, handler: WillsHandler) -> Result<Registration, Error> {
+        let name = HANDOVER_PROCEDURE.parse::<Name>()?;
+        Ok(self.node.inner.core.rpc.register_unlisted(
+            self.node.realm(),
+            name,
+            RegisterOptions::default(),
+            handler,
+        )?)
+    }
+
+    /// Returns whether a node holds the authority's key, as the servers of a fleet do.
+    pub fn is_key_holder(self, node: &NodeId) -> bool {
+        self.node.inner.trust_store.is_key_holder(node)
+    }
+
+    /// Makes other nodes keep their further messages for this proxy for `duration`.
+    pub fn pause_intake(self, duration: Duration) {
+        self.node.inner.core.durable.pause_proxy(duration);
+    }
+
+    /// Removes a session from the [undelivered](Operator::undelivered) ones, because a server has its messages.
+    pub fn session_handed_over(self, name: &str) {
+        self.node.inner.departure.forget_session(name);
     }
 
     /// Returns the live members that [keep the wills of sites](Self::serve_wills), with the identifiers of their processes.

@@ -198,6 +198,7 @@ fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, Re
         clients: report.clients,
         lost_messages: report.lost_messages,
         quiet_secs: report.quiet_secs,
+        session_messages: report.session_messages,
     })
 }
 
@@ -225,6 +226,9 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
         disk_free_bytes: operator.data_dir().and_then(|path| DiskSpace::of(path).ok()?.known_free_bytes()),
         memory_free_bytes: sys::available_memory_bytes(),
         clients: clients.iter().filter(|client| client.from.is_some()).count() as u64,
+        session_messages: Some(
+            clients.iter().filter(|it| it.from.is_none()).map(|client| client.queued).sum(),
+        ),
         lost_messages: operator.losses().iter().map(|loss| loss.messages).sum(),
         quiet_secs: operator.gateway().and_then(|gateway| gateway.quiet_for()).map(|time| time.as_secs()),
     }
@@ -246,6 +250,7 @@ fn report_from_wire(told: wire::SiteTold) -> SiteReport {
         clients: told.clients,
         lost_messages: told.lost_messages,
         quiet_secs: told.quiet_secs,
+        session_messages: told.session_messages,
     }
 }
 

@@ -16,9 +16,10 @@ use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
 /// The events that make up the audit trail.
-const AUDITED: [&str; 18] = [
+const AUDITED: [&str; 19] = [
     "board_decided",
     "board_outbox_lost",
+    "board_sessions_lost",
     "config_changed",
     "config_changed_locally",
     "config_rolled_back",
@@ -48,6 +49,7 @@ const UNSCOPED: &str = "$server";
 
 impl Node {
     pub(crate) fn start_reporting(&self) {
+        self.order_replacements();
         if self.operator().config().fleet.report {
             let audit = boxed(publish_audit_trail(self.downgrade(), self.operator().events()));
             let health = boxed(publish_health(self.downgrade()));

@@ -8,12 +8,12 @@ use macula_proto::erase::boxed;
 use macula_proto::spelling::canonical;
 use macula_proto::{Name, NodeId, report};
 use macula_pubsub::RetainedEntry;
-use macula_stream::{Backlog, DurableError};
+use macula_stream::{Backlog, DurableError, GATEWAY_SUBSCRIPTION};
 use macula_trust::MeshError;
 use tokio::time::timeout;
 
 use super::undelivered;
-use crate::gateway::is_site_will_id;
+use crate::gateway::{HandoverStep, is_site_will_id};
 use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time for the membership to expel a revoked node.
@@ -92,10 +92,12 @@ impl Operator<'_> {
     /// Retires a board, and passes its backlogs to the `successor` in its scope instead of deleting them.
     ///
     /// The successor must have received the scope's retained values, which are otherwise lost. A board that is still
-    /// running first gets time to deliver its outbox. This node's health reports the messages that may remain on it.
+    /// running first gets time to deliver its outbox. If this node has a gateway, the successor also gets the board's persistent
+    /// sessions. This node's health reports the messages that may remain on the board.
     ///
     /// # Errors
-    /// As for [`retire_site`](Self::retire_site) and [`assign_durable`](Self::assign_durable).
+    /// As for [`retire_site`](Self::retire_site) and [`assign_durable`](Self::assign_durable). [`Error::Call`] if
+    /// one of the boards does not answer while its sessions are passed on. Nothing is retired then.
     pub fn replace_site(self, site: NodeId, successor: NodeId) -> Answer<()> {
         let node = self.node.clone();
         self.node.on_node(async move {
@@ -103,13 +105,25 @@ impl Operator<'_> {
             if site == node.node_id() {
                 return Err(MeshError::RetiresItself.into());
             }
-            for backlog in backlogs_for(&node, site) {
+            let backlogs = backlogs_for(&node, site);
+            let has_sessions = backlogs.iter().any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION);
+            // The sessions go last, since the board takes no commands afterwards.
+            boxed(undelivered::drain(&node, site)).await;
+            let handover = match node.operator().gateway().filter(|_| has_sessions && manager.holds_key()) {
+                Some(gateway) => gateway.hand_over_board(site, HandoverStep::Finish { successor }).await?,
+                None => None,
+            };
+            for backlog in backlogs {
                 node.operator().assign_durable(backlog.realm, site, &backlog.name, successor).await?;
             }
-            let undelivered = boxed(undelivered::drain(&node, site)).await;
+            let outbox = boxed(undelivered::drain(&node, site)).await;
+            let sessions = has_sessions.then(|| undelivered::LeftInSessions::of(&node, site, handover));
             manager.retire_node(site)?;
-            if let Some(undelivered) = undelivered {
-                undelivered.record(&node);
+            if let Some(outbox) = outbox {
+                outbox.record(&node);
+            }
+            if let Some(sessions) = sessions {
+                sessions.record(&node);
             }
             report!(
                 node.inner.core.events,
@@ -121,6 +135,21 @@ impl Operator<'_> {
             );
             Ok(node.inner.trust_store.flush().await?)
         })
+    }
+}
+
+impl Node {
+    /// Keeps this node's messages for a new board behind those for the one that it replaces.
+    pub(crate) fn order_replacements(&self) {
+        let node = self.downgrade();
+        self.inner.core.durable.set_predecessors(Box::new(move |board| {
+            let node = node.upgrade()?;
+            let mesh = node.operator().mesh();
+            let mut marked = mesh.replaced_boards().into_iter();
+            marked
+                .find(|(old, name)| old != board && mesh.boards_named(name).contains(board))
+                .map(|(old, _)| old)
+        }));
     }
 }
 

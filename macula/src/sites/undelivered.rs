@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{Site, SiteState, query};
 use crate::Node;
 use crate::diagnostics::NodeEvent;
+use crate::gateway::SessionHandover;
 use crate::node::wiring::sites::ReplacementWarning;
 
 /// Time in which a running board's outbox has to shrink.
@@ -22,6 +23,16 @@ pub(super) struct Undelivered {
     messages: u64,
     /// Whether the board has only just sent that report.
     is_current: bool,
+}
+
+/// The messages that may remain in the sessions of a board.
+pub(super) struct LeftInSessions {
+    board: NodeId,
+    site: String,
+    handover: Option<SessionHandover>,
+    /// Their number in the board's last report, if that has one.
+    reported: Option<u64>,
+    is_present: bool,
 }
 
 /// Waits for as long as a board's outbox shrinks. Returns `None` if nothing suggests that messages remain.
@@ -86,6 +97,55 @@ impl Undelivered {
             node = board,
             site = site,
             messages = messages
+        );
+    }
+}
+
+impl LeftInSessions {
+    /// Collects the facts, which must precede the board's retirement.
+    pub(super) fn of(node: &Node, board: NodeId, handover: Option<SessionHandover>) -> Self {
+        let known = node.operator().site_states().into_iter().find(|site| site.id == board);
+        let is_present = known.as_ref().is_some_and(|site| site.state.is_present());
+        let reported = known.and_then(|site| site.report?.session_messages);
+        let site = node.operator().mesh().scope_of(&board).unwrap_or_else(|| board.short());
+        Self { board, site, handover, reported, is_present }
+    }
+
+    /// Counts the messages that are known to be missing as lost, and warns if there may be others.
+    pub(super) fn record(self, node: &Node) {
+        let Self { board, site, handover, reported, is_present } = self;
+        let known = handover.map(|it| it.missing_messages).or(reported.filter(|_| is_present));
+        let doubt = match (handover, reported) {
+            (Some(handover), _) if handover.is_final => None,
+            (Some(_), _) => {
+                Some("has not stopped in order, so its sessions may lack their last commands".to_owned())
+            }
+            (None, Some(_)) if is_present => None,
+            (None, Some(messages)) => Some(format!(
+                "has not handed over its sessions, so any commands that waited in them are lost (it last reported {messages})"
+            )),
+            (None, None) => Some(
+                "has not handed over its sessions, so any commands that waited in them are lost".to_owned(),
+            ),
+        };
+        if let Some(messages) = known.filter(|messages| *messages > 0) {
+            node.operator().record_loss(&format!("sessions of {site}"), DropReason::Missed, messages);
+        } else if doubt.is_none() {
+            return;
+        }
+        let is_exact = doubt.is_none();
+        if let Some(doubt) = doubt {
+            warn(node, format!("the old board of {site} {doubt}"));
+        }
+        report!(
+            node.inner.core.events,
+            Warn,
+            "board_sessions_lost",
+            "a replaced board may not have handed over all messages in its sessions",
+            node = board,
+            site = site,
+            messages = known.or(reported).unwrap_or(0),
+            is_exact = is_exact
         );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   plan ──► faults ──► world ──► host, host, host ◀── device
-//!                       revision ──► check ◀──┘
+//!                       revision ──► check ◀──┘ ◀── traffic ◀─┘
 //! ```
 //!
 //! Each host runs a node with its gateway and its admin API. With `--sites`, [`scale`] measures a large fleet instead.
@@ -12,27 +12,28 @@ mod device;
 mod faults;
 mod host;
 mod plan;
+mod replacement;
 mod revision;
 mod scale;
+mod traffic;
 mod world;
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
-use tokio::task::{LocalSet, spawn_local};
+use tokio::task::{JoinSet, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use crate::batch::{Batch, faults_argument};
 use crate::replay;
 use crate::report::{Report, name};
 use plan::{FleetFault, Plan, PlantedBug};
+use traffic::Receiver;
 use world::{World, WorldOptions};
 
 /// Time beyond the fault phase after which a run counts as hung.
 const HANG_TIMEOUT: Duration = Duration::from_hours(1);
-
-const READING_INTERVAL: Duration = Duration::from_secs(7);
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -105,23 +106,22 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
         world.boards.borrow_mut().push(board);
     }
     spawn_local(check::observe(world.clone()));
-    let readings = async {
-        loop {
-            sleep(READING_INTERVAL).await;
-            for board in world.boards() {
-                spawn_local(device::send_reading(board, true));
-            }
+    let mut senders = JoinSet::new();
+    for site in 0..plan.first_starts.len() {
+        senders.spawn_local(device::meter(world.clone(), site));
+        for receiver in [Receiver::Lamp, Receiver::Valve, Receiver::Panel] {
+            spawn_local(device::subscriber(world.clone(), site, receiver));
         }
-    };
-    let scenario = async {
-        tokio::join!(faults::inject(world, &plan.faults), sleep(plan.duration));
-        // The devices keep running, since a replacement is complete only when one has subscribed at the new board.
-        check::convergence(world).await;
-    };
-    tokio::select! {
-        () = readings => {}
-        () = scenario => {}
+        for device in [Receiver::Lamp, Receiver::Valve] {
+            senders.spawn_local(device::controller(world.clone(), site, device));
+        }
     }
+    tokio::join!(faults::inject(world, &plan.faults), sleep(plan.duration));
+    // The devices keep running, since a replacement may be complete only when one has subscribed at the new board.
+    check::convergence(world).await;
+    world.is_quiet.set(true);
+    senders.join_all().await;
     check::sign_ins(world).await;
-    check::readings(world, plan.first_starts.len()).await;
+    check::last_commands(world).await;
+    check::deliveries(world, 0).await;
 }

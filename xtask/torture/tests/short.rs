@@ -77,6 +77,20 @@ fn boards_enrol_and_get_their_settings_under_faults() {
 }
 
 #[test]
+fn working_boards_hand_over_all_commands() {
+    let run = torture(&["fleet", "--seeds=1..2", "--seconds=20", "--faults=swap,overlap", "--no-shrink"]);
+    let output = printed(&run);
+    assert!(run.status.success() && output.contains("waited across a replacement"), "{output}");
+    assert!(!output.contains("reported loss: boards"), "{output}");
+}
+
+#[test]
+fn commands_that_are_lost_without_a_report_are_detected() {
+    let run = torture(&["fleet", "--seeds=1..3", "--seconds=20", "--plant=hide-losses"]);
+    assert!(run.status.success() && printed(&run).contains("has not arrived"), "{}", printed(&run));
+}
+
+#[test]
 fn a_site_that_is_wrongly_reported_as_current_is_detected() {
     let run = torture(&["fleet", "--seeds=1..2", "--seconds=20", "--plant=stale-settings"]);
     assert!(

@@ -361,8 +361,10 @@ impl Inbox {
                         copy.acknowledge();
                         self.host.router().namespace.localize(&mut copy);
                         batch.messages.push(message);
+                        self.lookups.claims.step();
                         self.follow_live_messages(&copy).await;
                         self.host.router().route_durable(&copy).await;
+                        self.lookups.claims.step();
                     }
                     Ok(Delivery::Gap(gap)) => {
                         let is_due = last_disconnect.is_none_or(|at| at.elapsed() >= GAP_DISCONNECT_INTERVAL);

@@ -125,7 +125,7 @@ impl Snapshot {
 
     /// Encodes the other fields as JSON, followed by the number, entry and message of each delivery. Every part is
     /// length-prefixed.
-    pub(super) fn into_bytes(mut self) -> Bytes {
+    pub(crate) fn into_bytes(mut self) -> Bytes {
         let expires =
             self.queue.iter().any(|saved| saved.delivery.message.payload.headers.get(EXPIRES).is_some());
         self.sent_at = expires.then(|| clock::unix().as_secs());
@@ -145,12 +145,17 @@ impl Snapshot {
 
     /// Decodes a snapshot. Returns `None` if it is malformed or truncated.
     pub(super) fn read(bytes: Bytes) -> Option<Self> {
-        Self::decode(bytes, false)
+        Self::decode(bytes, false, Duration::ZERO)
+    }
+
+    /// Like [`read`](Self::read), for a snapshot that was encoded `age` ago.
+    pub(crate) fn read_after(bytes: Bytes, age: Duration) -> Option<Self> {
+        Self::decode(bytes, false, age)
     }
 
     /// Decodes the beginning of a snapshot. Returns `None` if its header is incomplete.
     pub(super) fn read_prefix(bytes: Bytes) -> Option<Self> {
-        Self::decode(bytes, true)
+        Self::decode(bytes, true, Duration::ZERO)
     }
 
     /// Returns whether `queue` reaches beyond the deliveries that the client may have seen, which come first.
@@ -158,7 +163,7 @@ impl Snapshot {
         self.queue.last().is_some_and(|saved| !saved.delivery.repeated && !saved.is_received)
     }
 
-    fn decode(mut bytes: Bytes, is_prefix: bool) -> Option<Self> {
+    fn decode(mut bytes: Bytes, is_prefix: bool, age: Duration) -> Option<Self> {
         let mut take = || {
             let len = bytes.try_get_u32_le().ok()? as usize;
             (len <= bytes.len()).then(|| bytes.split_to(len))
@@ -172,7 +177,11 @@ impl Snapshot {
             let (entry, message) = rest?;
             let mut message = legacy::identified(read_message(message)?);
             if let Some(sent_at) = snapshot.sent_at {
-                convert_expiry(&mut message.payload.headers, Duration::from_secs(sent_at), clock::unix());
+                convert_expiry(
+                    &mut message.payload.headers,
+                    Duration::from_secs(sent_at),
+                    clock::unix().saturating_sub(age),
+                );
             }
             let message = std::sync::Arc::new(message);
             let (_, saved) = read_queued(number.try_get_u64_le().ok()?, &entry, |_| Some(message))?;

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use crate::StartError;
 use crate::config::{Config, ConfigErrors, Origin, RemoteAdmin};
 use crate::data_dir::DataDir;
-use crate::gateway::{SESSIONS_PROCEDURE, WILLS_PROCEDURE};
+use crate::gateway::{HANDOVER_PROCEDURE, SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::options::StartOptions;
 
 /// A node's gate and the source of its policy.
@@ -44,7 +44,8 @@ impl Authorization {
         let statuses = Arc::new(trust_store.clone());
         // Gateways replicate sessions among themselves without needing a rule in the policy.
         let gate = NodeGate::new(statuses.clone(), start_options.gate.clone(), events.clone())
-            .exempt_procedures(SESSIONS_PROCEDURE, WILLS_PROCEDURE);
+            .exempt_procedures(SESSIONS_PROCEDURE, WILLS_PROCEDURE)
+            .also_exempt(HANDOVER_PROCEDURE);
         let gate = Arc::new(gate);
         let last_good = data.map(DataDir::last_good).unwrap_or_default();
         let source =

@@ -8,7 +8,8 @@
 //! | `users` | A site never has another site's user, and its own can sign in |
 //! | `stages` | A harmful change reaches only one stage of the sites that had settings, and none of them twice |
 //! | `progress` | After the faults, all sites become current and all replaced boards are retired |
-//! | `readings` | Each acknowledged reading reaches the server's history, unless its board was destroyed |
+//!
+//! [`super::traffic`] has those of readings and commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -26,6 +27,7 @@ use tokio::time::sleep;
 use super::device;
 use super::host::Host;
 use super::revision::{HARMFUL_ALPN, Revision, SITE_PREFIX};
+use super::traffic::{Delivery, Receiver, Tag, Violation};
 use super::world::{HISTORY_LOG, POLL_INTERVAL, World};
 use crate::report::ALLOWED;
 use crate::sessions::history::now;
@@ -135,35 +137,74 @@ pub(super) async fn sign_ins(world: &Rc<World>) {
     tasks.join_all().await;
 }
 
-/// Publishes one more reading at each site, and waits until the history has all that were acknowledged.
-/// The devices of the first `subscribers` sites also subscribe to commands.
-pub(super) async fn readings(world: &World, subscribers: usize) {
+/// Sends each device one more command, once it has a session at its last board.
+pub(super) async fn last_commands(world: &World) {
+    for board in world.boards() {
+        for device in [Receiver::Lamp, Receiver::Valve] {
+            eventually(world, "commands", async || {
+                let is_subscribed = board.subscribers.borrow().contains(&device);
+                let is_sent =
+                    is_subscribed && device::send_command(world, board.site, device).await.is_some();
+                (!is_sent).then(|| format!("the {device:?} of {} cannot be commanded", board.name))
+            })
+            .await;
+        }
+    }
+}
+
+/// Publishes one more reading at each site, and waits until all acknowledged messages have arrived.
+/// The meters of the first `subscribers` sites also subscribe to commands.
+pub(super) async fn deliveries(world: &Rc<World>, subscribers: usize) {
     let mut tasks = JoinSet::new();
-    for (site, board) in world.boards().into_iter().enumerate() {
-        tasks.spawn_local(device::send_reading(board, site < subscribers));
+    for board in world.boards() {
+        let takes_commands = board.site < subscribers;
+        tasks.spawn_local(device::send_reading(world.clone(), board, takes_commands));
     }
     if tasks.join_all().await.contains(&None) {
         world.fail("readings", "a site that is current has not accepted a reading");
     }
-    let mut missing = BTreeSet::new();
-    for board in world.boards() {
-        missing.extend(
-            board.readings.borrow().iter().map(|it| format!("sites.{}.meter.hall: {it}", board.name)),
-        );
-    }
-    world.count("acknowledged readings", missing.len());
-    let mut next = LogOffset(0);
-    eventually(world, "readings", async || {
-        let from = next;
-        if let Some(Ok((messages, end))) = world.server.run(move |node, _| read_history(node, from)).await {
-            messages.iter().for_each(|message| _ = missing.remove(message));
-            next = end;
-        }
-        missing
-            .first()
-            .map(|first| format!("the history lacks {} readings, such as `{first}`", missing.len()))
+    eventually(world, "progress", async || {
+        (world.ending_boards.get() > 0).then(|| "a board is not retired".into())
     })
     .await;
+    let deadline = now() + PROGRESS_TIMEOUT;
+    let mut next = LogOffset(0);
+    let outcome = loop {
+        if let Some(Ok((messages, end))) = world.server.run(move |node, _| read_history(node, next)).await {
+            messages.into_iter().for_each(|(topic, tag)| record_reading(world, &topic, tag));
+            next = end;
+        }
+        let outcome = world.traffic.borrow().check_complete();
+        if outcome.is_ok() || now() >= deadline {
+            break outcome;
+        }
+        sleep(POLL_INTERVAL).await;
+    };
+    let traffic = world.traffic.borrow();
+    match traffic.check_deliveries().and(outcome) {
+        Ok(0) => {}
+        Ok(excused) => world.count(&format!("{ALLOWED} a board's reported loss: messages"), excused),
+        Err(Violation { kind, text }) => world.fail(kind, &text),
+    }
+    world.count("acknowledged messages", traffic.acknowledged.len());
+    if let carried_over @ 1.. = traffic.carried_over() {
+        world.count("commands that have waited across a replacement", carried_over);
+    }
+}
+
+/// Records an entry of the history as a delivery to the site whose name it has.
+fn record_reading(world: &World, topic: &str, tag: Tag) {
+    match topic.split('.').nth(1).and_then(|name| world.site_named(name)) {
+        Some(site) => {
+            world.traffic.borrow_mut().deliveries.push(Delivery {
+                site,
+                receiver: Receiver::History,
+                tag,
+                at: now(),
+            });
+        }
+        None => world.fail("misfiled", &format!("the history has `{tag}` on {topic}")),
+    }
 }
 
 impl Observer {
@@ -274,8 +315,8 @@ fn users_of(board: &Host) -> BTreeSet<String> {
     UsersFile::at(board.data_dir().join("users")).names().unwrap_or_default().into_iter().collect()
 }
 
-/// Returns the messages from `next` on as `TOPIC: PAYLOAD`, and the offset that follows them.
-async fn read_history(node: Node, mut next: LogOffset) -> Result<(Vec<String>, LogOffset), Error> {
+/// Returns the readings from `next` on with their topics, and the offset that follows them.
+async fn read_history(node: Node, mut next: LogOffset) -> Result<(Vec<(String, Tag)>, LogOffset), Error> {
     let log = node.log(HISTORY_LOG)?;
     let mut messages = Vec::new();
     loop {
@@ -283,7 +324,8 @@ async fn read_history(node: Node, mut next: LogOffset) -> Result<(Vec<String>, L
         let Some(last) = entries.last() else { return Ok((messages, next)) };
         next = LogOffset(last.offset.0 + 1);
         for entry in &entries {
-            messages.extend(entry.message().map(|it| format!("{}: {}", it.topic, it.payload.escape_ascii())));
+            let reading = entry.message().filter(|it| it.topic.as_str().ends_with(".meter.hall"));
+            messages.extend(reading.and_then(|it| Some((it.topic.to_string(), Tag::parse(&it.payload)?))));
         }
     }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use macula::mesh::BoardDecision;
 use macula_console::ApplyOptions;
 use macula_simulated_os::Unsynced;
 use rand::rngs::StdRng;
@@ -16,8 +15,9 @@ use tokio::time::sleep;
 use super::check;
 use super::host::{Host, Impairment};
 use super::plan::{FleetFault, PlannedFault, PlantedBug};
+use super::replacement;
 use super::revision::Revision;
-use super::world::{POLL_INTERVAL, World};
+use super::world::World;
 
 /// Time in which a site tries a harmful setting, rolls it back, and could get it again.
 const ROLLBACK_PERIOD: Duration = Duration::from_secs(220);
@@ -29,7 +29,7 @@ struct Injection {
     world: Rc<World>,
     fault: PlannedFault,
     rng: StdRng,
-    /// The sites for whose name a second board is asking.
+    /// The sites whose board another fault is changing.
     contested: Rc<RefCell<BTreeSet<usize>>>,
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn inject(world: &Rc<World>, plan: &[PlannedFault]) {
 impl Injection {
     async fn run(&mut self) -> Option<()> {
         let PlannedFault { kind, site, length, .. } = self.fault;
-        let board = self.world.boards.borrow()[site].clone();
+        let board = self.world.board(site);
         let server = self.world.server.clone();
         match kind {
             FleetFault::Cut => self.disturb(&board).impair(Impairment::Cut, 3 * length).await,
@@ -65,14 +65,15 @@ impl Injection {
             FleetFault::PowerCut => self.cut_power(&board).await?,
             FleetFault::ServerPowerCut => self.cut_power(&server).await?,
             FleetFault::ServerRestart => self.restart_server().await?,
-            FleetFault::NameClash | FleetFault::Replace => {
+            FleetFault::NameClash
+            | FleetFault::Replace
+            | FleetFault::Swap
+            | FleetFault::SwapUnmarked
+            | FleetFault::Overlap => {
                 self.contested.borrow_mut().insert(site).then_some(())?;
-                check::enrolment(&self.world, &board).await;
-                match kind {
-                    FleetFault::Replace => self.replace(&board).await,
-                    _ => self.clash(&board).await,
-                }
+                let outcome = self.change_board(&board).await;
                 self.contested.borrow_mut().remove(&site);
+                outcome?;
             }
             FleetFault::Change => {
                 let mut next = self.next_revision()?;
@@ -123,7 +124,7 @@ impl Injection {
 
     async fn clash(&self, holder: &Host) {
         if self.world.has_bug(PlantedBug::GiveNameAway) {
-            self.mark_for_replacement(holder).await;
+            replacement::mark(&self.world, holder).await;
         }
         let namesake = self.world.new_board(self.fault.site, Duration::ZERO);
         sleep(self.fault.length).await;
@@ -131,27 +132,19 @@ impl Injection {
         namesake.destroy();
     }
 
-    /// Starts the new board before or after the operator's decision.
-    async fn replace(&mut self, old: &Host) {
-        old.destroy();
-        let new = self.world.new_board(self.fault.site, self.fault.length.mul_f64(self.rng.random()));
-        self.world.boards.borrow_mut()[self.fault.site] = new;
-        sleep(self.fault.length / 2).await;
-        self.mark_for_replacement(old).await;
-    }
-
-    async fn mark_for_replacement(&self, board: &Host) {
-        let id = board.id().expect("the board has enrolled");
-        loop {
-            let name = board.name.clone();
-            let decision = self
-                .world
-                .server
-                .run(move |node, _| node.operator().mesh().decide(id, &name, BoardDecision::Replace));
-            if let Some(Ok(())) = decision.await {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
+    /// Runs a fault that needs the site's board for itself.
+    async fn change_board(&mut self, board: &Rc<Host>) -> Option<()> {
+        let PlannedFault { kind, length, .. } = self.fault;
+        let world = &self.world;
+        check::enrolment(world, board).await;
+        let pause = length.mul_f64(self.rng.random());
+        match kind {
+            FleetFault::Replace => replacement::replace_dead(world, board, pause, length / 2).await,
+            FleetFault::Swap => replacement::replace_stopped(world, board, true, pause / 2).await?,
+            FleetFault::SwapUnmarked => replacement::replace_stopped(world, board, false, pause / 2).await?,
+            FleetFault::Overlap => replacement::replace_running(world, board, length).await?,
+            _ => self.clash(board).await,
         }
+        Some(())
     }
 }

@@ -1,6 +1,7 @@
 //! A machine whose service manager keeps a node running, with its gateway and its admin API.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -18,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::traffic::Receiver;
 use crate::replay;
 use crate::sessions::history::now;
 
@@ -32,8 +34,11 @@ const LOSS: f64 = 0.2;
 pub(super) struct Host {
     pub(super) name: String,
     pub(super) network: MemoryUdp,
-    /// The readings that the gateway has acknowledged.
-    pub(super) readings: RefCell<Vec<String>>,
+    /// The index of a board's site, and its own among all boards.
+    pub(super) site: usize,
+    pub(super) number: u16,
+    /// The clients that have had a session with their subscription here.
+    pub(super) subscribers: RefCell<BTreeSet<Receiver>>,
     /// Counts the memory of the processes that start from now on.
     pub(super) heap: Cell<Option<HeapAccount>>,
     listen: &'static str,
@@ -42,6 +47,7 @@ pub(super) struct Host {
     /// Each process has its own copy of the data directory, since a frozen one keeps its locks.
     incarnation: Cell<u32>,
     id: Cell<Option<NodeId>>,
+    off_since: Cell<Duration>,
     off_until: Cell<Duration>,
     impairments: RefCell<Vec<Impairment>>,
     /// The disk writes of the processes that have ended.
@@ -139,7 +145,13 @@ impl Host {
 
     /// Delays the next start until at least `downtime` from now.
     pub(super) fn keep_off(&self, downtime: Duration) {
+        self.off_since.set(now());
         self.off_until.update(|until| until.max(now().saturating_add(downtime)));
+    }
+
+    /// Returns the time at which the machine was last switched off.
+    pub(super) fn off_since(&self) -> Duration {
+        self.off_since.get()
     }
 
     pub(super) fn is_destroyed(&self) -> bool {

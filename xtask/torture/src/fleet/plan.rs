@@ -32,6 +32,12 @@ pub(super) enum FleetFault {
     NameClash,
     /// A board dies, and a new one replaces it
     Replace,
+    /// A working board is marked and stopped, and a new one replaces it
+    Swap,
+    /// A working board is stopped before it is marked
+    SwapUnmarked,
+    /// A new board starts while the marked one keeps running
+    Overlap,
     /// The file gets new users and settings, which may need a restart
     Change,
     /// For a while, the file has a setting that cuts sites off, in stages of one site
@@ -51,6 +57,10 @@ pub(super) enum PlantedBug {
     GiveNameAway,
     /// The server loses the file when it restarts
     ForgetFile,
+    /// The server reports no lost commands when it retires a board
+    HideLosses,
+    /// All commands go to the first site
+    MisrouteCommands,
 }
 
 #[derive(Clone, Copy)]
@@ -110,6 +120,8 @@ impl PlantedBug {
             Self::StaleSettings | Self::LeakUsers => &[FleetFault::Change],
             Self::IgnoreStages => &[FleetFault::HarmfulChange],
             Self::GiveNameAway => &[FleetFault::NameClash],
+            Self::HideLosses => &[FleetFault::SwapUnmarked],
+            Self::MisrouteCommands => &[FleetFault::Lossy],
             Self::ForgetFile => &[FleetFault::ServerRestart],
         }
     }

@@ -96,9 +96,9 @@ async fn run_phases(world: &Rc<World>, sites: usize, subscribers: usize) {
 }
 
 /// Waits until all sites are current, and a new reading of each is in the history.
-async fn finish_phase(world: &World, subscribers: usize, phase: &str, before: &Totals) {
+async fn finish_phase(world: &Rc<World>, subscribers: usize, phase: &str, before: &Totals) {
     check::convergence(world).await;
-    check::readings(world, subscribers).await;
+    check::deliveries(world, subscribers).await;
     let done_after = now() - before.at;
     sleep(SETTLING_TIME).await;
     print_row(world, phase, done_after, before);

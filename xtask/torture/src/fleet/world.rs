@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::host::Host;
 use super::plan::PlantedBug;
 use super::revision::{Revision, site_name};
+use super::traffic::Traffic;
 use crate::batch::VIOLATIONS;
 use crate::report::Report;
 use crate::sessions::history::{now, start_clock};
@@ -73,10 +74,17 @@ pub(super) struct World {
     pub(super) applied: Cell<Option<(Revision, u64)>>,
     /// The names of the hosts that a fault has kept from their peers.
     pub(super) disturbed: RefCell<Vec<String>>,
+    pub(super) traffic: RefCell<Traffic>,
+    /// Number of boards whose end has begun, and is not in `traffic` yet.
+    pub(super) ending_boards: Cell<usize>,
+    /// Whether the meters and controllers have to stop, and the valves to stay awake.
+    pub(super) is_quiet: Cell<bool>,
     pub(super) report: RefCell<Report>,
     /// Cancelled at the first violation.
     pub(super) failed: CancellationToken,
     options: WorldOptions,
+    /// The names that each site has had, ending with its current one.
+    names: RefCell<Vec<Vec<String>>>,
     internet: MemoryUdp,
     ticket: RefCell<String>,
     board_count: Cell<u16>,
@@ -98,6 +106,10 @@ impl World {
             boards: RefCell::default(),
             applied: Cell::new(None),
             disturbed: RefCell::default(),
+            traffic: RefCell::default(),
+            ending_boards: Cell::new(0),
+            is_quiet: Cell::new(false),
+            names: RefCell::new((0..options.sites).map(|site| vec![site_name(site)]).collect()),
             report: RefCell::default(),
             failed: CancellationToken::new(),
             options,
@@ -137,8 +149,11 @@ impl World {
         let mut settings = Vec::from(IMAGE_SETTINGS.map(|(key, value)| (key, value.to_owned())));
         settings.push(("bootstrap.ticket", self.ticket.borrow().clone()));
         let directory = self.options.directory.join(number.to_string());
-        let board =
-            Rc::new(Host::new(site_name(site), self.internet.site(router), BOARD_ADDR, directory, settings));
+        let mut board =
+            Host::new(self.name_of(site), self.internet.site(router), BOARD_ADDR, directory, settings);
+        board.site = site;
+        board.number = number;
+        let board = Rc::new(board);
         board.keep_off(delay);
         self.switch_on(board.clone());
         board
@@ -146,6 +161,25 @@ impl World {
 
     pub(super) fn boards(&self) -> Vec<Rc<Host>> {
         self.boards.borrow().clone()
+    }
+
+    pub(super) fn board(&self, site: usize) -> Rc<Host> {
+        self.boards.borrow()[site].clone()
+    }
+
+    /// Moves a site's devices to `board`.
+    pub(super) fn put_board(&self, board: Rc<Host>) {
+        let site = board.site;
+        self.boards.borrow_mut()[site] = board;
+    }
+
+    pub(super) fn name_of(&self, site: usize) -> String {
+        self.names.borrow()[site].last().cloned().unwrap_or_default()
+    }
+
+    /// Returns the site that has or had `name`.
+    pub(super) fn site_named(&self, name: &str) -> Option<usize> {
+        self.names.borrow().iter().position(|names| names.iter().any(|it| it == name))
     }
 
     pub(super) fn revision(&self) -> Option<Revision> {

@@ -1,13 +1,19 @@
 //! A new board delivers the commands for the devices of the board that it replaces.
 
 use macula::NodeId;
+use macula::gateway::HandoverStep;
+use macula::mesh::BoardDecision;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 
 use super::values::ticket;
 use super::*;
 
 fn board(world: &World, lan: &MemoryUdp, name: &str) -> NodeBuilder {
-    world.scoped(lan, name).set("scope.name", "van").set("scope.import", "lamp/#,valve/#")
+    world
+        .scoped(lan, name)
+        .set("scope.name", "van")
+        .set("scope.import", "lamp/#,valve/#")
+        .set("admin.remote", "change")
 }
 
 /// Runs a board with two devices, and sends each a command after it has stopped.
@@ -78,4 +84,207 @@ async fn commands_beyond_the_limit_are_counted_unless_their_device_is_back() {
     let lost: u64 = new.node().operator().losses().iter().map(|loss| loss.messages).sum();
     assert!(lost > 0);
     assert_eq!(delivered as u64 + lost, 31);
+}
+
+/// Runs a board on which two commands wait for a valve. A panel with the same filter has taken them.
+async fn working_board(world: &World, server: &TestGateway, lan: &MemoryUdp) -> TestGateway {
+    let old = board(world, lan, "old").set("gateway.queue_messages_max", "20");
+    let old = settled(old.ticket(&ticket(server, lan).await)).await;
+    drop(subscriber(&old, persistent("valve"), "valve/set").await);
+    let mut panel = subscriber(&old, persistent("panel"), "valve/set").await;
+    sleep(10 * SECOND).await;
+    send_commands(server, 0..2).await;
+    assert_eq!(received(&mut panel).await, commands(0..2));
+    old
+}
+
+async fn new_board(world: &World, server: &TestGateway, lan: &MemoryUdp) -> TestGateway {
+    let new = board(world, lan, "new").listen("192.168.1.3:4000").set("gateway.queue_messages_max", "20");
+    start(new.ticket(&ticket(server, lan).await)).await
+}
+
+async fn mark(server: &TestGateway, old: NodeId) {
+    server.node().operator().mesh().decide(old, "van", BoardDecision::Replace).await.unwrap();
+}
+
+async fn replace(server: &TestGateway, old: NodeId, new: &TestGateway) {
+    sleep(30 * SECOND).await;
+    server.node().operator().replace_site(old, new.node().node_id()).await.unwrap();
+}
+
+fn commands(numbers: std::ops::Range<u32>) -> Vec<String> {
+    numbers.map(|number| format!("valve/set {number}")).collect()
+}
+
+async fn send_commands(server: &TestGateway, numbers: std::ops::Range<u32>) {
+    for command in commands(numbers) {
+        publish(server, 0, &[&format!("sites/van/{command}")]).await;
+    }
+}
+
+fn lost(gateway: &TestGateway) -> u64 {
+    gateway.node().operator().losses().iter().map(|loss| loss.messages).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_marked_board_hands_over_its_sessions_when_it_stops() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    // These exceed the queue in memory, and the last ones arrive during the stop.
+    send_commands(&server, 2..150).await;
+    let node = old.node().clone();
+    tokio::join!(stop(old, &lan), send_commands(&server, 150..160));
+    assert_eq!(node.operator().undelivered(), []);
+
+    let new = new_board(&world, &server, &lan).await;
+    let mut panel = subscriber(&new, persistent("panel"), "valve/set").await;
+    sleep(10 * SECOND).await;
+    send_commands(&server, 160..162).await;
+    replace(&server, id, &new).await;
+    assert_eq!(received(&mut panel).await, commands(2..162));
+    stop(new, &lan).await;
+    let new = settled(board(&world, &lan, "new")).await;
+    send_commands(&server, 162..163).await;
+    assert_eq!(received(&mut persistent("valve").to(&new).await).await, commands(0..163));
+    assert_eq!((lost(&server), lost(&new), warnings(&server).await), (0, 0, vec![]));
+    assert_eq!(std::fs::read_dir(world.directory.path().join("server/handovers")).unwrap().count(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_marked_board_that_fails_repeats_nothing_that_a_device_has_taken() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    assert_eq!(received(&mut persistent("valve").to(&old).await).await, commands(0..2));
+    send_commands(&server, 2..4).await;
+    sleep(10 * SECOND).await;
+    set_uplink(&lan, false).await;
+
+    let new = new_board(&world, &server, &world.lan(2)).await;
+    replace(&server, id, &new).await;
+    assert_eq!(received(&mut persistent("valve").to(&new).await).await, commands(2..4));
+    assert!(warnings(&server).await.concat().contains("may lack their last commands"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_board_that_keeps_running_hands_over_its_sessions_at_its_retirement() {
+    let (world, server) = World::start().await;
+    let old = working_board(&world, &server, &world.lan(1)).await;
+    let new = new_board(&world, &server, &world.lan(2)).await;
+    tokio::join!(replace(&server, old.node().node_id(), &new), async {
+        for number in 2..12 {
+            sleep(if number == 2 { 29 * SECOND } else { SECOND / 4 }).await;
+            send_commands(&server, number..number + 1).await;
+        }
+    });
+    sleep(MINUTE).await;
+    assert_eq!(received(&mut persistent("valve").to(&new).await).await, commands(0..12));
+    assert_eq!(lost(&server), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_on_a_board_that_has_stopped_before_it_was_marked_are_counted() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    let id = old.node().node_id();
+    stop(old, &lan).await;
+    mark(&server, id).await;
+    replace(&server, id, &new_board(&world, &server, &lan).await).await;
+    let losses = server.node().operator().losses();
+    assert_eq!(Vec::from_iter(losses.iter().map(|it| (&*it.name, it.messages))), [("sessions of van", 2)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_report_of_a_failed_board_names_its_waiting_commands() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    server.node().operator().sites().await.unwrap();
+    set_uplink(&lan, false).await;
+    replace(&server, old.node().node_id(), &new_board(&world, &server, &world.lan(2)).await).await;
+    assert!(warnings(&server).await.concat().contains("waited in them are lost (it last reported 2)"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unexported_messages_pass_through_the_server_only_on_request() {
+    for includes_private in [false, true] {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = working_board(&world, &server, &lan).await;
+        let id = old.node().node_id();
+        drop(subscriber(&old, persistent("door"), "door/set").await);
+        publish(&old, 0, &["door/set secret"]).await;
+        mark(&server, id).await;
+        let gateway = server.node().operator().gateway().unwrap();
+        let state =
+            gateway.hand_over_board(id, HandoverStep::Collect { includes_private }).await.unwrap().unwrap();
+        let withheld = u64::from(!includes_private);
+        assert_eq!((state.stored_messages, state.private_messages), (3 - withheld, withheld));
+        stop(old, &lan).await;
+
+        let new = new_board(&world, &server, &lan).await;
+        replace(&server, id, &new).await;
+        let got = received(&mut persistent("door").to(&new).await).await;
+        assert_eq!((got.len() as u64, lost(&server)), (1 - withheld, withheld));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_sessions_get_the_readings_of_their_own_board_in_order() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = failed_board(&world, &server, &lan).await;
+    let new = settled(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+    let operator = server.node().operator();
+    let mut panels = Vec::new();
+    for number in 0..24 {
+        publish(&new, 0, &[&format!("meter/power {number:02}")]).await;
+        sleep(SECOND).await;
+        if number % 4 == 2 {
+            panels.push(subscriber(&new, persistent(&format!("panel{number}")), "meter/+").await);
+        } else if number == 7 {
+            let realm = server.node().realm();
+            operator.assign_durable(realm, old, GATEWAY_SUBSCRIPTION, new.node().node_id()).await.unwrap();
+        } else if number == 16 {
+            operator.replace_site(old, new.node().node_id()).await.unwrap();
+        }
+    }
+    for panel in &mut panels {
+        let readings = received(panel).await;
+        assert!(
+            readings.is_sorted_by(|a, b| a < b) && readings.contains(&"meter/power 23".into()),
+            "{readings:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn devices_that_subscribe_at_the_same_time_get_the_collected_commands_in_order() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = failed_board(&world, &server, &lan).await;
+    send_commands(&server, 1..600).await;
+    let new = start(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+    drop(subscriber(&new, persistent("lamp"), "lamp/set").await);
+    replace(&server, old, &new).await;
+    sleep(MINUTE).await;
+    let device = async |number: u32| {
+        let id = format!("valve{number}");
+        let mut valve = persistent(&id).to(&new).await;
+        for _ in 0..3 * number {
+            tokio::task::yield_now().await;
+        }
+        valve.send(0x82, &[vec![0, 1], block(5, &[]), text("valve/set"), vec![1]].concat()).await;
+        assert_eq!(valve.next().await[0], 0x90);
+        assert_eq!(received(&mut valve).await, commands(0..600), "{id}");
+    };
+    futures_util::future::join_all((0..8).map(device)).await;
 }

@@ -42,6 +42,8 @@ pub struct SiteReport {
     pub lost_messages: u64,
     /// Seconds from the last message of the site's MQTT clients to the answer. `None` if there was none since its start.
     pub quiet_secs: Option<u64>,
+    /// Number of messages that wait in the sessions of the site's disconnected clients. `None` from release 0.4.0 and earlier.
+    pub session_messages: Option<u64>,
 }
 
 /// The overall health of a site, without the reason.
