@@ -21,6 +21,7 @@ use super::log::RaftLog;
 use super::network::{APPEND_TIMEOUT, Links, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
 use super::quiet::Quiet;
+use super::roles::Roles;
 use super::state::{LogEntries, LogEntry, State, View};
 use super::ticker::{Ticker, delays_of};
 use super::timing::Timing;
@@ -84,18 +85,6 @@ impl GroupStatus {
     }
 }
 
-/// The stream of role changes returned by [`Group::roles`].
-pub struct Roles(
-    openraft::type_config::alias::WatchReceiverOf<Types, openraft::metrics::RaftServerMetrics<Types>>,
-);
-
-impl Roles {
-    /// Waits for the next change. Returns `false` once the member has stopped.
-    pub async fn changed(&mut self) -> bool {
-        self.0.changed().await.is_ok()
-    }
-}
-
 /// The local member of a Raft group. Clones refer to the same member.
 ///
 /// # Guarantees
@@ -153,9 +142,8 @@ fn config(id: GroupId, timing: Timing) -> Result<openraft::Config, GroupError> {
         election_timeout_min: millis(VOTE_TIMEOUT),
         election_timeout_max: millis(VOTE_TIMEOUT) + 1,
         enable_tick: false,
+        enable_elect: false,
         max_payload_entries: ENTRIES_PER_MESSAGE,
-        // A follower that lags beyond the retained log gets a snapshot.
-        replication_lag_threshold: ENTRIES_PER_SNAPSHOT + ENTRIES_RETAINED,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
         // A follower whose disk was rolled back must not crash the leader. The follower detects the rollback
         // itself and rejoins as a new voter.
@@ -554,7 +542,7 @@ impl<S: LogStore> Group<S> {
 
     /// Subscribes to changes of this member's role, the leader and the membership.
     pub fn roles(&self) -> Roles {
-        Roles(self.raft.server_metrics())
+        Roles::new(self.raft.server_metrics())
     }
 
     /// Waits until the status satisfies `condition`. Returns `None` on timeout or if the member stops.

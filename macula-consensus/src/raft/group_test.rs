@@ -146,6 +146,28 @@ fn log_name() -> LogName {
     LOG.parse().unwrap()
 }
 
+#[tokio::test(start_paused = true)]
+async fn heartbeats_are_no_role_changes() {
+    let mesh = Mesh::founded(1, 3).await;
+    let follower = mesh.members[(mesh.leader().await + 1) % 3].group();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut roles = follower.roles();
+    assert!(tokio::time::timeout(Duration::from_secs(1), roles.changed()).await.is_err());
+}
+
+/// The engine's own election timer would campaign without a pre-vote.
+#[tokio::test(start_paused = true)]
+async fn follower_keeps_its_term_through_a_long_partition() {
+    let mesh = Mesh::founded(2, 3).await;
+    let leader = mesh.leader().await;
+    let [one, other] = [1, 2].map(|step| &mesh.members[(leader + step) % 3]);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let term = one.group().status().term;
+    mesh.network.partition_sides(&[one.node()], &[other.node(), mesh.members[leader].node()]);
+    tokio::time::sleep(TIMEOUT).await;
+    assert_eq!(one.group().status().term, term);
+}
+
 /// A client that appends numbered entries, retrying each until it is acknowledged.
 struct Appender {
     by: NodeId,

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use openraft::ServerState;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -15,6 +14,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::candidacy::{self, ElectionState};
+use super::roles::Roles;
 use super::state::{LogEntries, Raft};
 use super::types::{Types, VoterId};
 use crate::LogStore;
@@ -33,9 +33,9 @@ pub(super) struct Ticker<S: LogStore> {
 impl<S: LogStore> Ticker<S> {
     /// Runs the timer for the member's current role until the engine stops.
     pub(super) async fn run(self) {
-        let mut roles = self.raft.server_metrics();
+        let mut roles = Roles::new(self.raft.server_metrics());
         loop {
-            let part = Role::of(&roles.borrow_watched());
+            let part = Role::of(roles.current());
             let acting = async {
                 match part {
                     Role::Leader => self.send_heartbeats().await,
@@ -46,7 +46,7 @@ impl<S: LogStore> Ticker<S> {
                 std::future::pending::<()>().await;
             };
             tokio::select! {
-                changed = roles.changed() => if changed.is_err() { return },
+                changed = roles.changed() => if !changed { return },
                 () = acting => {}
             }
         }
