@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 "#;
 
-/// Memory limit for [`FOUNDER`]. Without the patch from the page, openraft's histograms alone take 27,000 kB.
+/// Memory limit for [`FOUNDER`]. With its feature `runtime-stats`, openraft's histograms alone would take 27,000 kB.
 const FOUNDER_KB_MAX: u32 = 24_000;
 
 /// Builds and runs the projects in a temporary directory, where the workspace's cargo settings do not apply.
@@ -94,7 +94,7 @@ fn from_packages(root: &Path, folder: &Path) -> Result<(), String> {
 /// Tests the default project template and follows the steps in its README.
 fn new_project(root: &Path, folder: &Path) -> Result<(), String> {
     let project = create(root, &folder.join("my_app"), None)?;
-    watch(outside(root, &project, &["test"]), |_| ())?;
+    without_warnings(outside(root, &project, &["test"]))?;
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(built(root).join("debug").join(program));
         command.args(arguments).current_dir(&project).env("CARGO_TARGET_DIR", built(root));
@@ -121,9 +121,17 @@ fn examples(root: &Path, folder: &Path) -> Result<(), String> {
         .ok_or_else(|| format!("expected a list of templates: {error}"))?;
     for name in names.split(", ") {
         let project = create(root, &folder.join(format!("my_{name}")), Some(name))?;
-        output(outside(root, &project, &["run", "--", "--help"]))?;
+        without_warnings(outside(root, &project, &["run", "--", "--help"]))?;
     }
     Ok(())
+}
+
+/// Runs cargo, and fails if it or the compiler warns.
+fn without_warnings(mut cargo: Command) -> Result<(), String> {
+    cargo.env("CARGO_TERM_COLOR", "never");
+    let mut warnings = Vec::new();
+    watch(cargo, |line| warnings.extend(line.strip_prefix("warning").map(str::to_owned)))?;
+    warnings.first().map_or(Ok(()), |first| Err(format!("a new project builds with a warning{first}")))
 }
 
 /// Runs `cargo macula new`, as built from the packaged crates.
@@ -203,8 +211,6 @@ mod tests {
         let page = read(&workspace_root().join(PAGE)).unwrap();
         assert!(blocks(&page, "rust")[0].contains("home.kitchen"));
         let settings = replace_paths(&blocks(&page, "toml").concat(), |path| format!("<{path}>"));
-        for part in ["macula = { <macula> }", "[patch.crates-io]", "base2histogram = { <patches/"] {
-            assert!(settings.contains(part), "{part}: {settings}");
-        }
+        assert!(settings.contains("macula = { <macula> }") && !settings.contains("[patch"), "{settings}");
     }
 }

@@ -5,9 +5,9 @@ use macula_console::WithAdmin;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // `kept` adds a data directory, `environment` reads variables such as `MACULA_BOOTSTRAP_SEEDS`, and `admin`
+    // `persistent` adds a data directory, `environment` reads variables such as `MACULA_BOOTSTRAP_SEEDS`, and `admin`
     // opens the socket for `macula_ctl`.
-    let builder = Node::builder().name(env!("CARGO_PKG_NAME")).kept().environment().admin();
+    let builder = Node::builder().name(env!("CARGO_PKG_NAME")).persistent().environment().admin();
     let node = builder.start().await.map_err(|error| error.to_string())?;
     println!("listening on {}", node.listen_addrs()[0]);
     let _offer = offer_greetings(&node).await?;

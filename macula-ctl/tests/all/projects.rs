@@ -12,6 +12,12 @@ use serde_json::json;
 use crate::support::{User, send_signal};
 use crate::typed::prints;
 
+/// The default project, which must compile without a warning. Its own test runs here too.
+#[path = "../../template/src/main.rs"]
+#[deny(deprecated, unused_imports, unused_must_use, unused_mut, unused_variables)]
+#[expect(dead_code, reason = "its `main` is not this binary's")]
+mod template;
+
 const EXAMPLES: [&str; 6] = ["arcade", "chat_room", "event_log", "kv_store", "service_mesh", "whiteboard"];
 
 fn checkout() -> &'static Path {
@@ -54,11 +60,10 @@ fn new_project_uses_the_checkouts_crates_and_lock_file() {
     let paths: Vec<_> =
         manifest.split("path = \"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
     assert!(paths.iter().all(|path| Path::new(path).join("Cargo.toml").is_file()), "{manifest}");
-    for words in
-        ["\nmacula = { path", "\nmacula-console = { path", "features = [\"testing\"]", "[patch.crates-io]"]
-    {
+    for words in ["\nmacula = { path", "\nmacula-console = { path", "features = [\"testing\"]"] {
         assert!(manifest.contains(words), "{words}: {manifest}");
     }
+    assert!(!manifest.contains("[patch"), "{manifest}");
     assert_eq!(
         read(&user, "work/shop/Cargo.lock"),
         fs::read_to_string(checkout().join("Cargo.lock")).unwrap()

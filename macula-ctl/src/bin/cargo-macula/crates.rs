@@ -53,14 +53,6 @@ impl Source {
         let Self::Directory(directory) = self else { return None };
         std::fs::read_to_string(directory.join("Cargo.lock")).ok()
     }
-
-    /// Returns the `[patch]` section that docs/reference/library.md recommends for applications.
-    pub(crate) fn patches(&self) -> String {
-        let Self::Directory(directory) = self else { return String::new() };
-        let patched = ["base2histogram", "display-more"]
-            .map(|name| format!("{name} = {{ path = {} }}\n", quoted(&directory.join("patches").join(name))));
-        format!("\n[patch.crates-io]\n{}", patched.concat())
-    }
 }
 
 fn has_crates(directory: &Path) -> bool {

@@ -73,9 +73,8 @@ fn manifest(name: &str, is_example: bool, source: &Source) -> String {
     };
     format!(
         "[package]\nname = \"{name}\"\nversion = \"0.1.0\"\nedition = \"2024\"\n\n[dependencies]\n{}{more}\
-         tokio = {{ version = \"1\", features = [\"full\"] }}\n{tests}{}\n# Not part of a workspace around it.\n[workspace]\n",
+         tokio = {{ version = \"1\", features = [\"full\"] }}\n{tests}\n# Not part of a workspace around it.\n[workspace]\n",
         source.dependency("macula", &[]),
-        source.patches(),
     )
 }
 
