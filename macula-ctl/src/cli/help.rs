@@ -31,6 +31,7 @@ const OVERVIEW: [(&str, &[(&str, &str)]); 2] = [
 ];
 
 const OVERVIEW_FOOTER: &str = "
+Shared state and coordination: state, lock, election, log
 Options: --node NAME, --site SITE, --output json, --slashes, --version
 `macula_ctl help commands` lists all commands, and `help COMMAND` explains one.";
 
@@ -246,6 +247,7 @@ mod tests {
         let mut definition = Cli::definition();
         let help = definition.render_long_help().to_string();
         assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() < 80), "{help}");
+        assert!(help.contains("state, lock, election, log\n"), "{help}");
         for (commands, _) in OVERVIEW.iter().flat_map(|(_, jobs)| *jobs) {
             for name in commands.trim_end_matches(" [SITE]").split(", ") {
                 assert!(definition.find_subcommand(name).is_some() && help.contains(name), "{name}");
