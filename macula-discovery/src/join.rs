@@ -177,6 +177,7 @@ impl<M: Mesh> Joiner<M> {
                 review_at = tokio::time::Instant::now() + REVIEW_INTERVAL;
                 if are_anchors_stale {
                     plan.on_missing_servers(self.shared.clock.now(), &self.missing_servers());
+                    plan.on_lost_seeds(self.shared.clock.now(), &self.lost_seeds());
                 }
                 if self.review_uplink(std::mem::take(&mut are_anchors_stale)) {
                     save_at = save_at.min(review_at);
@@ -479,6 +480,16 @@ impl<M: Mesh> Joiner<M> {
             Err(cause) => self.connected_peer_at(&addrs).ok_or(JoinError::Connect { addr, cause })?,
         };
         Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
+    }
+
+    /// Returns the seeds at which another node has answered that is no longer a member.
+    fn lost_seeds(&self) -> Vec<BootstrapTarget> {
+        let transport = self.mesh().transport();
+        let mut answered = self.shared.answered.lock().clone();
+        answered.retain(|(_, node)| *node != transport.local().id);
+        let peers = if answered.is_empty() { Vec::new() } else { self.mesh().peers() };
+        answered.retain(|(_, node)| peers.iter().all(|peer| peer.id != *node));
+        answered.into_iter().map(|(seed, _)| BootstrapTarget::Seed(seed)).collect()
     }
 
     fn record_answer(&self, seed: &Seed, node: NodeId) {

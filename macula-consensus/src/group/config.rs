@@ -13,7 +13,7 @@ use crate::raft::Timing;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Founding {
     /// This node founds the group alone, and other nodes join later. Use this only on a node that does not
-    /// itself join an existing mesh.
+    /// itself join an existing mesh. If it meets another group later, one that has no logs yields.
     Alone,
     /// These nodes found the group together. Each must have the same list, and the list must include this
     /// node.

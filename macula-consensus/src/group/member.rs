@@ -18,3 +18,4 @@ pub(crate) mod rival_groups;
 pub(crate) mod rollback;
 pub(crate) mod run;
 pub(crate) mod start_markers;
+mod yielding;

@@ -398,10 +398,10 @@ async fn rival_groups_are_detected_and_one_can_be_abandoned() {
         mesh.add(CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() });
     }
     mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().group.is_some())).await;
-    mesh.network.heal_all();
-    mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().foreign.is_some())).await;
     mesh.log(0).append("kept").await.unwrap();
     mesh.log(1).append("given up").await.unwrap();
+    mesh.network.heal_all();
+    mesh.until(|mesh| mesh.hosts.iter().all(|host| host.status().unwrap().foreign.is_some())).await;
     let groups: Vec<_> = mesh.hosts.iter().map(|host| host.status().unwrap().group.unwrap()).collect();
     assert_ne!(groups[0], groups[1]);
     let mut tail = mesh.log(1).tail(LogOffset(0));
@@ -555,6 +555,9 @@ mod recovery;
 
 #[path = "member/founding_test.rs"]
 mod founding;
+
+#[path = "member/yielding_test.rs"]
+mod yielding;
 
 #[path = "member/former_test.rs"]
 mod former;

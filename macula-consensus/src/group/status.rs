@@ -35,7 +35,7 @@ pub struct RealmStatus {
     pub silent: Vec<VoterId>,
     /// Raft status of the local replica, if this node is a member.
     pub member: Option<GroupStatus>,
-    /// A second group in the same realm. Groups are never merged, so one must be abandoned.
+    /// A second group in the same realm. One without logs yields by itself. Otherwise, one must be abandoned.
     pub foreign: Option<RivalGroup>,
     /// Whether grants are paused after a recovery, until all earlier leases have expired. Only set on
     /// members.

@@ -25,6 +25,19 @@ const DISK_FACTOR: u64 = 4;
 const CONSUMERS_OF_SITE_MAX: usize = CONSUMERS_MAX / 5;
 
 impl Request {
+    /// Returns whether the request concerns a log, and not a session or what that holds.
+    pub(crate) const fn is_for_log(&self) -> bool {
+        matches!(
+            self,
+            Self::OpenWriter { .. }
+                | Self::Append { .. }
+                | Self::AppendFenced { .. }
+                | Self::Retain { .. }
+                | Self::DropLog { .. }
+                | Self::Queue { .. }
+        )
+    }
+
     /// Returns the log to which the request adds entries or a writer.
     pub(crate) const fn growing_log(&self) -> Option<&LogName> {
         match self {

@@ -119,6 +119,11 @@ impl Objects {
         Answer::Done
     }
 
+    /// Returns whether there is anything that outlasts the sessions: a log, or an operator's removal of a node.
+    pub(crate) fn has_data(&self) -> bool {
+        !self.logs.by_name.is_empty() || !self.dismissed.is_empty()
+    }
+
     fn readmit(&mut self, node: &NodeId) {
         self.dismissed.retain(|dismissed| dismissed != node);
     }
@@ -132,16 +137,7 @@ impl Objects {
     ) -> Answered {
         request.check()?;
         self.check_version(&request)?;
-        let is_for_log = matches!(
-            request,
-            Request::OpenWriter { .. }
-                | Request::Append { .. }
-                | Request::AppendFenced { .. }
-                | Request::Retain { .. }
-                | Request::DropLog { .. }
-                | Request::Queue { .. }
-        );
-        if is_for_log {
+        if request.is_for_log() {
             self.logs.see(stamp, self.version);
         }
         let (elections, locks, logs, mut step) = self.parts(by, out);

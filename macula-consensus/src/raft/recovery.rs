@@ -101,6 +101,34 @@ pub(crate) fn voters<S: LogStore>(store: &S, key: GroupId) -> Result<Vec<BTreeSe
     }
 }
 
+/// Returns whether the store has a snapshot or an entry beyond the index `applied` that may [add data](Objects::has_data).
+pub(crate) fn may_add_data<S: LogStore>(
+    store: &S,
+    key: GroupId,
+    applied: Option<u64>,
+) -> Result<bool, StoreError> {
+    if let Some((meta, image)) = image(store, key)?
+        && meta.last_log_id.map(|at| at.index) > applied
+        && image.objects()?.has_data()
+    {
+        return Ok(true);
+    }
+    let mut from = applied.map_or(0, |index| index + 1);
+    loop {
+        let page = store.entries(key, from, u64::MAX, PAGE_BYTES)?;
+        let Some((last, _)) = page.last() else { return Ok(false) };
+        from = last + 1;
+        for (_, bytes) in page {
+            let EntryPayload::Normal(proposal) = entry_in(bytes)?.payload else { continue };
+            match Command::decode(proposal.0) {
+                Ok(Command::Asked { request, .. }) if request.is_for_log() => return Ok(true),
+                Ok(Command::Dismiss { .. }) | Err(_) => return Ok(true),
+                Ok(_) => {}
+            }
+        }
+    }
+}
+
 /// Reads the status of a member whose engine is not running.
 pub(crate) fn status<S: LogStore>(
     store: &Arc<S>,

@@ -11,7 +11,8 @@
 //! While the node is alone, it tries its seeds and saved peers with exponential backoff. After joining, it no
 //! longer tries saved peers. It keeps retrying its seeds, because that is the only way for two partitions
 //! that have forgotten each other to reconnect. These retries are frequent if the mesh has shrunk, and rare
-//! otherwise.
+//! otherwise. A seed whose node has gone is retried at once, because a first node that restarts without its data
+//! knows no peers, and works as a mesh of its own until one of them dials it.
 //!
 //! The member count does not show that a site with several nodes is cut off. The joiner therefore also reports
 //! the state of the uplink, and while that is lost, the hubs and seeds are retried in any of these states.
@@ -40,6 +41,12 @@ const OUTAGE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Until a seed has answered, seeds are retried at this fraction of the uptime. The node may have joined only its
 /// neighbours.
 const UPTIME_SHARE: u32 = 20;
+
+/// Pause between attempts at a seed whose node has just gone. It grows with the outage, as the one for [`UPTIME_SHARE`] does.
+const LOST_SEED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Number of members that may all dial a lost seed within [`LOST_SEED_PAUSE`]. In a larger mesh, each dials less often.
+const LOST_SEED_DIALLERS: usize = 8;
 
 /// Maximum backoff for a dead seed while the uplink works, such as a server's former address in a ticket.
 const SPARE_SEED_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
@@ -168,6 +175,8 @@ struct TargetState {
     due: Timestamp,
     /// Start time of the running attempt, if any.
     in_flight: Option<Timestamp>,
+    /// Time since which the node that answered at this seed has been gone.
+    lost_at: Option<Timestamp>,
 }
 
 impl BootstrapPlan {
@@ -200,8 +209,14 @@ impl BootstrapPlan {
         if is_seed(&target) {
             self.first_seed_at.get_or_insert(now);
         }
-        let attempts =
-            TargetState { order: self.added, failures: 0, tried: false, due: now, in_flight: None };
+        let attempts = TargetState {
+            order: self.added,
+            failures: 0,
+            tried: false,
+            due: now,
+            in_flight: None,
+            lost_at: None,
+        };
         self.targets.insert(target, attempts);
         self.added += 1;
         true
@@ -249,6 +264,26 @@ impl BootstrapPlan {
             self.add(now, BootstrapTarget::Peer(id));
             self.missing_servers.push(BootstrapTarget::Peer(id));
         }
+    }
+
+    /// Reports the seeds that have answered, but whose nodes are no longer members.
+    pub(super) fn on_lost_seeds(&mut self, now: Timestamp, lost: &[BootstrapTarget]) {
+        let pause = self.lost_seed_pause(Duration::ZERO);
+        for (target, attempts) in &mut self.targets {
+            // A node with hubs follows the state of its uplink instead.
+            if self.uplink != Uplink::Unknown || !lost.contains(target) {
+                attempts.lost_at = None;
+            } else if attempts.lost_at.is_none() {
+                attempts.lost_at = Some(now);
+                attempts.failures = 0;
+                attempts.due = attempts.due.min(now + pause.mul_f64(self.rng.random_range(0.0..=1.0)));
+            }
+        }
+    }
+
+    fn lost_seed_pause(&self, outage: Duration) -> Duration {
+        let turns = self.members.div_ceil(LOST_SEED_DIALLERS).max(1);
+        (outage / UPTIME_SHARE).max(LOST_SEED_PAUSE).saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
     }
 
     pub(super) fn is_missing_server(&self, target: &BootstrapTarget) -> bool {
@@ -349,7 +384,11 @@ impl BootstrapPlan {
     fn back_off(&mut self, now: Timestamp, target: &BootstrapTarget, delay_max: Duration) {
         let Some(attempts) = self.targets.get(target) else { return };
         let doubled = 1u32.checked_shl(attempts.failures).unwrap_or(u32::MAX);
-        let delay = self.config.backoff_min.saturating_mul(doubled).min(delay_max);
+        let delay = match attempts.lost_at {
+            Some(lost_at) => self.lost_seed_pause(now.since(lost_at)),
+            None => self.config.backoff_min.saturating_mul(doubled),
+        };
+        let delay = delay.min(delay_max);
         self.report(now, target, delay, |failures| failures.saturating_add(1));
     }
 

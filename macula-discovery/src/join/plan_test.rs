@@ -67,6 +67,19 @@ fn seeds_precede_peers_and_concurrency_is_limited() {
 }
 
 #[test]
+fn lost_seed_is_retried_at_once_and_then_ever_less_often() {
+    let mut plan = plan(&[seed(1), seed(2)]);
+    plan.on_members(Timestamp::ZERO, 8);
+    run(&mut plan, Timestamp::ZERO, at(SECOND), |_| true);
+    plan.on_lost_seeds(at(SECOND), &[seed(1)]);
+    let attempts = run(&mut plan, at(SECOND), at(20 * SECOND), |_| false);
+    assert!(attempts.len() >= 18 && attempts.iter().all(|(_, target)| *target == seed(1)), "{attempts:?}");
+    run(&mut plan, at(20 * SECOND), at(240 * MINUTE), |target| *target == seed(2));
+    let attempts = run(&mut plan, at(240 * MINUTE), at(300 * MINUTE), |target| *target == seed(2));
+    assert!(attempts.iter().filter(|(_, target)| *target == seed(1)).count() <= 12, "{attempts:?}");
+}
+
+#[test]
 fn slow_attempts_release_their_slots() {
     let mut plan = plan(&[1, 2, 3, 4, 5, 6].map(peer));
     assert_eq!(poll(&mut plan, Timestamp::ZERO), [1, 2, 3, 4].map(peer));

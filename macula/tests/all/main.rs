@@ -14,6 +14,8 @@ mod examples;
 #[cfg(feature = "coordination")]
 mod fleet;
 mod forward;
+#[cfg(feature = "coordination")]
+mod founding;
 mod health;
 mod hostile;
 mod leader_calls;

@@ -88,6 +88,8 @@ pub(crate) struct State<S: LogStore> {
     pub(super) given_up: Option<GroupId>,
     /// A node that was found to have a copy of a group without live voters.
     pub(super) survivor: Option<NodeId>,
+    /// Voters that have reported another group, each with the group that it has left.
+    departed: Vec<(GroupId, NodeId)>,
 }
 
 /// A running member: the Raft engine and the channel to its task.
@@ -128,6 +130,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             previous: None,
             given_up: None,
             survivor: None,
+            departed: Vec::new(),
         };
         Arc::new(Self {
             guard: Arc::new(Guard::new(env.transport.local().id, realm.clone(), env.gate.clone())),
@@ -388,24 +391,48 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         !report.is_diversion(previous, !self.misses_group())
     }
 
-    /// Returns whether this node has no replica, and all voters of its group are gone.
+    /// Returns whether this node has no replica, and all voters of its group are gone or in another group.
     fn is_client_of_lost_group(&self) -> bool {
-        let Some(GroupInfo { voters, .. }) = self.known().filter(|_| self.replica().is_none()) else {
+        let Some(GroupInfo { group, voters, .. }) = self.known().filter(|_| self.replica().is_none()) else {
             return false;
         };
-        !voters.is_empty() && voters.iter().all(|voter| self.env.peers.is_gone(&voter.node))
+        let departed = self.state.lock().departed.clone();
+        let is_lost = |node: NodeId| self.env.peers.is_gone(&node) || departed.contains(&(group, node));
+        !voters.is_empty() && voters.iter().all(|voter| is_lost(voter.node))
     }
 
-    /// Merges the group information reported by `from`.
-    pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
-        let report = GroupReport {
+    /// Returns whether a voter of this node's group has reported another one.
+    pub(super) fn has_departed_voter(&self) -> bool {
+        let ours = self.group_id();
+        self.state.lock().departed.iter().any(|(group, _)| Some(*group) == ours)
+    }
+
+    /// Records whether `from` is a voter of this node's group that now belongs to an unrelated one.
+    fn note_departure(&self, from: NodeId, reported: &GroupInfo) {
+        let Some(ours) = self.group_id() else { return };
+        let has_departed = ours != reported.group
+            && !reported.replaces.contains(&ours)
+            && self.voters().iter().any(|voter| voter.node == from);
+        let departed = &mut self.state.lock().departed;
+        departed.retain(|(group, node)| *group == ours && *node != from);
+        departed.extend(has_departed.then_some((ours, from)));
+    }
+
+    pub(super) fn report<'a>(&'a self, from: NodeId, info: &'a GroupInfo) -> GroupReport<'a> {
+        GroupReport {
             from,
-            info: reported,
+            info,
             me: self.me(),
             realm: &self.realm,
             peers: &*self.env.peers,
             guard: &self.guard,
-        };
+        }
+    }
+
+    /// Merges the group information reported by `from`.
+    pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
+        let report = self.report(from, reported);
+        self.note_departure(from, reported);
         if self.group_id() != Some(reported.group) && self.is_client_of_lost_group() && self.adopts(&report) {
             // Its next request would do the same. Until then, it would report a conflict that nobody can resolve.
             self.forget_info();

@@ -1,6 +1,7 @@
 //! Decides which node founds a missing group, and when.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use macula_proto::NodeId;
 use macula_proto::sort::CollectTree as _;
@@ -10,10 +11,10 @@ use super::run::Participant;
 use crate::group::config::Founding;
 use crate::group::wire::fields::NO_STORAGE;
 use crate::group::wire::message::Reply;
-use crate::group::wire::messenger::DISCOVERY_FANOUT;
+use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
 use crate::{LogStore, VoterId};
 
-/// Number of nodes queried per round when searching for the expected founders.
+/// Number of nodes queried per round when searching for the expected founders, or before founding alone.
 const SEARCH_FANOUT: usize = 64;
 
 /// The reason why a potential founder is still waiting.
@@ -71,11 +72,33 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if servers.is_empty() || agent.config.founding == Founding::Alone || agent.misses_group() {
             targets = self.messenger.discovery_targets(DISCOVERY_FANOUT);
         }
+        if agent.config.founding == Founding::Alone {
+            // This node may have forgotten a group that only a few others use.
+            let mut others = agent.env.peers.others(&agent.realm);
+            others.retain(|node| !agent.env.peers.is_site(node));
+            targets.extend(agent.sample(&others, SEARCH_FANOUT));
+        }
         targets.extend(agent.state.lock().prompted_by);
         if !servers.is_empty() {
             targets.extend(agent.sample(&servers, DISCOVERY_FANOUT));
         }
         targets
+    }
+
+    /// Returns whether this node would found a group alone, but should first hear from a member that was silent in the last
+    /// round. The wait is limited, because that member may be down. A node outside the realm refuses at once, and is not silent.
+    pub(crate) fn awaits_replies(
+        &self,
+        asked: &BTreeSet<NodeId>,
+        replies: &[(NodeId, Reply)],
+        took: Duration,
+    ) -> bool {
+        let agent = &self.agent;
+        let is_silent = |node: &NodeId| {
+            replies.iter().all(|(replied, _)| replied != node)
+                && (took >= DISCOVERY_TIMEOUT || !agent.env.transport.is_connected(node))
+        };
+        agent.config.founding == Founding::Alone && !agent.misses_group() && asked.iter().any(is_silent)
     }
 
     /// Returns whether this node is a site that has not joined yet, or has no reply from any of the servers.

@@ -33,7 +33,7 @@ impl fmt::Display for GroupLineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stranger => {
-                "two groups were founded in this realm, and groups are never merged. To discard one group \
+                "two groups were founded in this realm, and groups with logs are never merged. To discard one group \
                  and all its data, run `macula_ctl raft abandon` on each of its members"
             }
             Self::Older => {

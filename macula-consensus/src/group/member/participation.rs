@@ -6,6 +6,7 @@
 //! Client       ── is needed as a voter ───────────▶ Member
 //! Member       ── disk is suspect ────────────────▶ Idle
 //! Idle         ── replica is confirmed ───────────▶ Member
+//! Member       ── yields to a rival group ────────▶ Client
 //! Member, Idle ── group continued without it ─────▶ Client
 //! Member, Idle ── group was recovered without it ─▶ Superseded
 //! Superseded   ── operator abandons the replica ──▶ Client
@@ -111,6 +112,10 @@ impl Participation {
     /// Returns whether `theirs` is neither this node's group nor one it has abandoned.
     pub(crate) fn is_unknown_group(&self, theirs: GroupId) -> bool {
         self.group().is_some_and(|ours| ours != theirs) && self.abandoned != Some(theirs)
+    }
+
+    pub(crate) fn has_abandoned(&self, group: GroupId) -> bool {
+        self.abandoned == Some(group)
     }
 
     /// Sets the replica that was read from disk. It stays idle until it is [trusted](Self::trust).

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::lineage::GroupLineage;
@@ -141,6 +142,8 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             self.note(worked.err(), running.is_some(), &mut warned);
             pause = match &running {
                 Some(running) if self.is_new(running) => STARTUP_CHECK_INTERVAL,
+                // The first peer may bring the group that this node has forgotten.
+                Some(running) if self.is_alone_in_mesh(running) => STARTUP_CHECK_INTERVAL,
                 Some(_) => OFFER_PAUSE,
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
                 None => SEARCH_BACKOFF.after(pause),
@@ -218,6 +221,10 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         self.agent.env.clock.now().since(running.since) < STARTUP_PERIOD
     }
 
+    fn is_alone_in_mesh(&self, running: &Running<S>) -> bool {
+        running.group.lead().voters.len() == 1 && self.agent.env.peers.others(&self.agent.realm).is_empty()
+    }
+
     async fn hand_over(&self, running: &Running<S>) {
         let status = running.group.status();
         if status.is_leader() && status.voters.len() > 1 {
@@ -272,7 +279,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
 /// Behavior as a member.
 impl<T: Transport, S: LogStore> Participant<T, S> {
     /// Runs one maintenance pass: leaves the group if this node was removed, repeats the offer to become a
-    /// voter if it is not one yet, and scans for rival groups.
+    /// voter if it is not one yet, and scans for rival groups, to which it may yield.
     async fn maintain_membership(
         &self,
         running: &Running<S>,
@@ -288,7 +295,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         // The leader has confirmed this member's place, and the disks do not change until the group wakes.
         if running.group.is_quiet() {
             self.scan_while_quiet(&status, rival_groups).await;
-            return Ok(());
+            return Box::pin(self.yield_to_rival(running, &status)).await.map(drop);
         }
         if let Some(info) = self.removed(running, was_called, &status).await {
             report!(
@@ -312,6 +319,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             }
         }
         self.scan_for_rivals(running, &status, rival_groups).await;
+        if Box::pin(self.yield_to_rival(running, &status)).await? {
+            return Ok(());
+        }
         self.audit.compare_with_voters(&status).await
     }
 
@@ -423,17 +433,26 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             return Ok(None);
         }
         let may_found = !self.agent.had_replica()?;
-        let targets = match self.refresh_targets() {
+        let mut targets = match self.refresh_targets() {
             Some(targets) => targets,
             None if may_found => self.founder_candidates(),
             None => self.messenger.discovery_targets(DISCOVERY_FANOUT),
         };
-        let replies = self.messenger.discover(targets).await;
+        if self.agent.rival().is_some() {
+            // The voters may have left for that group.
+            let voters = self.agent.voters().into_iter().map(|voter| voter.node);
+            targets.extend(
+                voters.filter(|node| *node != self.agent.me() && !self.agent.env.peers.is_gone(node)),
+            );
+        }
+        let begun = Instant::now();
+        let replies = self.messenger.discover(targets.clone()).await;
+        let is_inconclusive = self.awaits_replies(&targets, &replies, begun.elapsed());
         if self.messenger.verify_loss().await {
             return self.found([self.agent.my_voter()].into()).await;
         }
         let Some(known) = self.agent.known() else {
-            let may_found = may_found && self.agent.absent_group().is_none();
+            let may_found = may_found && !is_inconclusive && self.agent.absent_group().is_none();
             return match may_found.then(|| self.founders(&replies)).flatten() {
                 Some(Ok(voters)) => self.found(voters).await,
                 // Founders that start together wait briefly, so warn only after a while.

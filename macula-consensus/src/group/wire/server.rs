@@ -74,6 +74,9 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
             // Remember the invitation, since the next leader may not know about it.
             self.agent.state.lock().invited_by = Some(from);
         }
+        if envelope.group.is_some_and(|group| self.agent.state.lock().participation.has_abandoned(group)) {
+            return self.agent.reply(Outcome::OtherGroup);
+        }
         let Some(member) = self.agent.member() else {
             let outcome = if self.agent.group_id().is_some() { Outcome::NotLeader } else { Outcome::NoGroup };
             return self.agent.reply(outcome);
