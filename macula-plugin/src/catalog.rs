@@ -6,7 +6,8 @@
 //! | `$plugins.module.HASH` | map | the deflated module in numbered chunks, and their `count` |
 //! | `$plugins.status.NODE` | register | the node's status of each plugin, as JSON |
 //!
-//! Nothing here is trusted: readers check signatures and hashes.
+//! Readers check signatures and hashes. Under a policy, a node changes only its own status unless it is an operator or
+//! a replica.
 //!
 //! Modules travel through shared state rather than a call to the deploying node. Its replicas are public
 //! nodes that stay online, so a site can fetch a module days after the operator's laptop has left.
@@ -79,6 +80,34 @@ impl Entries {
             self.trusted.insert(deployment.name.clone(), deployment);
         }
     }
+}
+
+/// Lets a replica that has lost deployments, as after a restore, take them from the copy of any node.
+pub(crate) fn recover_from_readers(node: &Node) {
+    let weak = node.downgrade();
+    node.state().adopt_copies(Box::new(move |realm, name, before, after| {
+        let (Some(node), View::Map(before), View::Map(after)) = (weak.upgrade(), before, after) else {
+            return false;
+        };
+        *realm == node.realm()
+            && name.as_str().strip_prefix(OBJECT_PREFIX) == Some("catalog")
+            && is_later_catalog(&node, before, after)
+    }));
+}
+
+/// Returns whether `after` differs from `before` only by deployments that an operator has made since.
+fn is_later_catalog(node: &Node, before: &Fields, after: &Fields) -> bool {
+    let known = Entries::verify(node, before).trusted;
+    let is_later = |name: &str, signed: &Bytes| {
+        Deployment::verify(node, name, signed).is_ok_and(|it| {
+            it.check_signer(node).is_ok()
+                && known.get(name).is_none_or(|known| known.precedence() <= it.precedence())
+        })
+    };
+    before.keys().all(|field| after.contains_key(field))
+        && after.iter().filter(|(field, view)| before.get(*field) != Some(*view)).all(|((name, _), view)| {
+            matches!(view, View::Mv(values) if !values.is_empty() && values.iter().all(|it| is_later(name, it)))
+        })
 }
 
 pub(crate) async fn open(node: &Node) -> Result<Map, Error> {

@@ -20,7 +20,7 @@ use crate::deploy::{self, Change};
 use crate::sandbox::{Input, Sender};
 use crate::shared::Shared;
 use crate::storage::Storage;
-use crate::{metrics, reconciler, remote_logs};
+use crate::{catalog, metrics, reconciler, remote_logs};
 
 /// Maximum time that [`open`] waits for the stored plugins to start.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,6 +43,7 @@ pub async fn open(node: &Node) -> Arc<dyn PluginHost> {
         stopped: CancellationToken::new(),
     });
     if node.operator().attach_plugins(Arc::new(Host(shared.clone()))) {
+        catalog::recover_from_readers(node);
         let (started, has_started) = oneshot::channel();
         tokio::spawn(boxed(reconciler::run(shared, started)));
         let _ = timeout(START_TIMEOUT, has_started).await;

@@ -177,6 +177,15 @@ pub trait Gate: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Allows or denies changes to a shared object. Called after [`Action::Share`] has been allowed, so a denial leaves
+    /// the peer with read access. The default implementation allows everything.
+    ///
+    /// # Errors
+    /// Returns [`Forbidden`] if the peer may only read the object.
+    fn check_change(&self, _peer: NodeId, _realm: &Realm, _object: &Name) -> Result<(), Forbidden> {
+        Ok(())
+    }
+
     /// Returns whether a subscription that [`check`](Self::check) denies may still receive `topic`, which its pattern
     /// matches. Without a `topic`, returns whether it may receive any topic.
     ///

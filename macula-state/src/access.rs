@@ -2,7 +2,8 @@
 //!
 //! | Operation | Required permission |
 //! |---|---|
-//! | Read or modify an object | [`Action::Share`] |
+//! | Read an object | [`Action::Share`] |
+//! | Modify an object | The same, and [`Gate::check_change`](macula_proto::Gate::check_change) |
 //! | Read a [sealed](super::sealed) value | [`Action::Subscribe`], [`Action::Publish`] or [`Action::Share`] |
 //! | Write a sealed value | None, since the value carries its author's signature |
 //! | Act as a replica and run anti-entropy | [`Action::Keep`] |
@@ -14,14 +15,15 @@ use macula_transport::Transport;
 
 use super::codec::DecodeError;
 use super::message::Message;
-use super::object::ObjectId;
+use super::object::{Delta, Object, ObjectId};
 use super::outdated::without_long_names;
 use super::placement::ReplicaNode;
-use super::service::{RealmState, SharedState};
+use super::service::{CopyCheck, RealmState, SharedState};
 use crate::content::Kind;
+use crate::edit::view;
 
 impl<T: Transport> SharedState<T> {
-    /// Checks that `peer` may read and modify an object.
+    /// Checks that `peer` may read an object.
     pub(super) fn may_share(&self, peer: NodeId, realm: &Realm, id: &ObjectId) -> Result<(), Forbidden> {
         let gate = &self.inner.gate;
         let further = |action| gate.check_further(Access { peer, realm, action });
@@ -37,7 +39,29 @@ impl<T: Transport> SharedState<T> {
     /// Checks that this node may still modify an object that it has open.
     pub(super) fn may_change(&self, realm: &Realm, id: &ObjectId) -> Result<(), Forbidden> {
         let peer = self.inner.me;
-        self.inner.gate.check_further(Access { peer, realm, action: Action::Share(&id.name) })
+        self.inner.gate.check_further(Access { peer, realm, action: Action::Share(&id.name) })?;
+        self.inner.gate.check_change(peer, realm, &id.name)
+    }
+
+    /// Sets the function that decides whether this node adopts the copy of a peer that may only read the object. Only
+    /// the first call has an effect.
+    ///
+    /// This lets a replica that has lost data recover it from readers, if the content proves its own origin.
+    pub fn adopt_copies(&self, check: CopyCheck) {
+        let _ = self.inner.copy_check.set(check);
+    }
+
+    /// Returns whether the [`CopyCheck`] accepts a reader's copy. A copy never deletes an object that this node has.
+    fn is_adoptable(&self, realm: &Realm, id: &ObjectId, copy: &Delta) -> bool {
+        let Some(check) = self.inner.copy_check.get() else { return false };
+        let Some(realm_state) = self.inner.realms.get(realm) else { return false };
+        let own = realm_state.replica.lock().table.get(id).map(|entry| entry.object.clone());
+        let mut object = own.unwrap_or_else(|| Object::new(id.kind));
+        let now = self.inner.now().unix;
+        let before = view(object.content(), id.kind, &[], now);
+        *object.epoch() == copy.epoch
+            && object.join(id.kind, copy).is_ok()
+            && check(realm, &id.name, &before, &view(object.content(), id.kind, &[], now))
     }
 
     /// Returns whether `node` is a replica of the object.
@@ -107,17 +131,26 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Checks the sender's permissions and the proof of any sealed value in an incoming message.
+    /// Checks the sender's permissions and the proof of any sealed value in an incoming message. Returns `None` for a
+    /// message that is to be ignored.
     pub(super) fn admit(
         &self,
         from: NodeId,
         realm: &Realm,
         mut message: Message,
-    ) -> Result<Message, DecodeError> {
+    ) -> Result<Option<Message>, DecodeError> {
         self.clear_unverifiable_flags(from, realm, &mut message);
         let is_open = |id: &&ObjectId| id.kind != Kind::Sealed;
         let verdict = match message.object().filter(is_open) {
-            Some(id) => self.may_share(from, realm, id),
+            Some(id) => match (self.may_share(from, realm, id), &message) {
+                (read @ Err(_), _) | (read, Message::Pull { .. }) => read,
+                (Ok(()), _) => match (self.inner.gate.check_change(from, realm, &id.name), &message) {
+                    (Err(_), Message::Whole { change, .. }) if self.is_adoptable(realm, id, change) => Ok(()),
+                    // A reader offers its copy whenever that differs, which is no attempt to change the object.
+                    (Err(_), Message::Whole { .. } | Message::Summary { .. }) => return Ok(None),
+                    (change, _) => change,
+                },
+            },
             None if message.is_anti_entropy() || self.inner.peers.is_private(realm) => {
                 self.may_keep(from, realm)
             }
@@ -128,7 +161,7 @@ impl<T: Transport> SharedState<T> {
             return Err(DecodeError("sender is not authorized"));
         }
         if self.is_proven(realm, &message) {
-            return Ok(message);
+            return Ok(Some(message));
         }
         if let (Message::Whole { id, wants_reply: true, .. }, Ok(realm_state)) =
             (&message, self.realm_state(realm))

@@ -64,8 +64,8 @@ pub(crate) struct Follows {
     following: Vec<BTreeMap<ObjectId, Following>>,
     /// Followed objects with an outstanding request.
     unanswered: BTreeSet<ObjectId>,
-    /// Number of refused objects in each shard at its last sweep.
-    refused: [usize; SHARDS],
+    /// The refused objects of each shard at its last sweep.
+    refused: [Vec<ObjectId>; SHARDS],
 }
 
 #[derive(Debug)]
@@ -151,18 +151,19 @@ impl Follows {
         Self {
             following: Shard::all().map(|_| BTreeMap::new()).collect(),
             unanswered: BTreeSet::new(),
-            refused: [0; SHARDS],
+            refused: [const { Vec::new() }; SHARDS],
         }
     }
 
-    /// Returns the number of objects whose local updates the replicas do not accept.
-    pub(crate) fn refused(&self) -> usize {
-        self.refused.iter().sum()
+    /// Returns the objects whose local updates the replicas do not accept.
+    pub(crate) fn refused(&self) -> impl Iterator<Item = &ObjectId> {
+        self.refused.iter().flatten()
     }
 
-    fn count_refused(&mut self, shard: Shard) {
-        let followed = self.following[shard.index()].values();
-        self.refused[shard.index()] = followed.filter(|it| it.acceptance == Acceptance::Refused).count();
+    fn note_refused(&mut self, shard: Shard) {
+        let followed = self.following[shard.index()].iter();
+        let refused = followed.filter(|(_, it)| it.acceptance == Acceptance::Refused);
+        self.refused[shard.index()] = refused.map(|(id, _)| id.clone()).collect();
     }
 
     pub(crate) const fn unanswered(&self) -> &BTreeSet<ObjectId> {

@@ -116,7 +116,8 @@ impl<T: Transport> SharedState<T> {
     fn dispatch(&self, Incoming { from, realm, message, bytes }: Incoming) -> bool {
         let Some(realm_state) = self.inner.realms.get(&realm) else { return false };
         let admitted = self.admit(from, &realm, message);
-        let Ok(message) = admitted.inspect_err(|cause| self.skip(from, Some(realm_state), cause)) else {
+        let Ok(Some(message)) = admitted.inspect_err(|cause| self.skip(from, Some(realm_state), cause))
+        else {
             return true;
         };
         realm_state.replica.lock().expose();

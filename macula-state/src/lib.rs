@@ -99,5 +99,5 @@ pub use metrics::{SiteUsage, StateMetrics, StateStatus};
 pub use object::ObjectId;
 pub use placement::{REPLICATION_FACTOR, ReplicaNode};
 pub use sealed::{Proofs, SealedValue, Written};
-pub use service::{SharedObject, SharedState, StateConfig, StateEnvironment, StatePeers};
+pub use service::{CopyCheck, SharedObject, SharedState, StateConfig, StateEnvironment, StatePeers};
 pub use store::StateStore;

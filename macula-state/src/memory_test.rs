@@ -245,10 +245,10 @@ fn site_keeps_and_reports_refused_data_until_its_share_has_room() {
     }
     net.settle(400);
     assert_eq!(net.view(server, &second), None);
-    assert_eq!(net.replica(site).follows.refused(), 1);
+    assert_eq!(net.replica(site).follows.refused().count(), 1);
 
     net.delete(site, &first);
     net.settle(2_200);
     assert!(net.view(server, &second).is_some());
-    assert_eq!(net.replica(site).follows.refused(), 0);
+    assert_eq!(net.replica(site).follows.refused().count(), 0);
 }

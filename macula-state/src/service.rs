@@ -42,6 +42,10 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a write waits for acknowledgements from replicas.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The argument of [`SharedState::adopt_copies`]. It gets an object's realm and name, its content, and the content that
+/// it would have with the copy.
+pub type CopyCheck = Box<dyn Fn(&Realm, &macula_proto::Name, &View, &View) -> bool + Send + Sync>;
+
 /// The membership information that shared state needs.
 pub trait StatePeers: Send + Sync + 'static {
     /// Returns the live nodes that replicate a realm's shared state, including this one if it does. Each
@@ -185,6 +189,7 @@ pub(super) struct Inner<T> {
     pub(super) requests: SearchRequests,
     pub(super) surveys: SearchRequests<u64>,
     pub(super) proofs: OnceLock<Arc<dyn Proofs>>,
+    pub(super) copy_check: OnceLock<CopyCheck>,
     pub(super) verification_batch: Mutex<VerificationBatch>,
     is_leaving: AtomicBool,
 }
@@ -289,6 +294,7 @@ impl<T: Transport> SharedState<T> {
             requests: SearchRequests::default(),
             surveys: SearchRequests::default(),
             proofs: OnceLock::new(),
+            copy_check: OnceLock::new(),
             verification_batch: Mutex::default(),
             is_leaving: AtomicBool::default(),
         };

@@ -32,7 +32,7 @@ impl<T: Transport> SharedState<T> {
     /// # Errors
     /// [`StateError::NotInRealm`](super::StateError::NotInRealm).
     pub fn status(&self, realm: &Realm) -> Result<StateStatus> {
-        Ok(self.status_of(self.realm_state(realm)?))
+        Ok(self.status_of(realm, self.realm_state(realm)?))
     }
 
     /// Returns the approximate memory size of this node's copies of the objects and the sealed value with this name.
@@ -46,8 +46,11 @@ impl<T: Transport> SharedState<T> {
             .sum()
     }
 
-    fn status_of(&self, realm_state: &RealmState) -> StateStatus {
+    fn status_of(&self, realm: &Realm, realm_state: &RealmState) -> StateStatus {
         let trouble = realm_state.saved.borrow().disk_error.clone();
+        let mut refused: Vec<_> = realm_state.replica.lock().follows.refused().cloned().collect();
+        // A read-only copy can be ahead of a restored replica, but has no change of this node.
+        refused.retain(|id| self.inner.gate.check_change(self.inner.me, realm, &id.name).is_ok());
         let replica = realm_state.replica.lock();
         let replicas_wanted = replica.placement.replicas_wanted(realm_state.failed_replicas.load(Relaxed));
         let (under_replicated, replicas) =
@@ -68,7 +71,7 @@ impl<T: Transport> SharedState<T> {
             under_replicated_blobs: realm_state.under_replicated_blobs.load(Relaxed),
             outdated: replica.peers_missing_values(),
             largest_site: replica.sites.largest(&replica.table),
-            refused: replica.follows.refused(),
+            refused: refused.len(),
         }
     }
 
@@ -76,7 +79,7 @@ impl<T: Transport> SharedState<T> {
     pub(super) fn note_status(&self) {
         let mut all = StateStatus::default();
         for (realm, realm_state) in &self.inner.realms {
-            let status = self.status_of(realm_state);
+            let status = self.status_of(realm, realm_state);
             all.add(&status);
             let seconds = realm_state.under_replicated.load(Relaxed).saturating_add(1);
             realm_state

@@ -19,6 +19,7 @@ mod loader;
 mod offers;
 mod parser;
 mod principal;
+mod reserved;
 mod rights;
 mod rule_set;
 mod service;

@@ -183,6 +183,13 @@ impl State {
         self.node.inner.groups.state.memory_bytes(&self.realm, name)
     }
 
+    /// Sets the function that decides whether this node adopts a copy from a node that may only read the object.
+    /// `macula-plugin` uses it to recover the deployments after a restore.
+    #[doc(hidden)]
+    pub fn adopt_copies(&self, check: macula_platform::state::CopyCheck) {
+        self.node.inner.groups.state.adopt_copies(check);
+    }
+
     /// Returns statistics about this node's share of the realm's state.
     ///
     /// # Errors

@@ -35,6 +35,7 @@ impl SharedState {
     }
 
     forward! {
+        adopt_copies(check: state::CopyCheck) -> ();
         cache_sealed(realm: &Realm, name: &Name, bytes: usize) -> ();
         unsent_export(realm: &Realm, name: &Name) -> Option<(NodeId, Bytes)>;
         release_export(name: &Name, peer: NodeId, sent: Option<&Bytes>) -> ();

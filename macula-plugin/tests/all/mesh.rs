@@ -158,6 +158,66 @@ async fn forged_and_replayed_deployments_are_ignored() {
     shut_down([&hub, &member]).await;
 }
 
+/// Returns a policy like that of a fleet, in which only the holders of the mesh's key are replicas.
+fn fleet_policy() -> Policy {
+    let text = "[role.authority]\nadmin = 'operator'\nstate = ['#']\n[all_nodes]\nstate = ['$plugins.#']\n\
+                register = ['$gateway.plugin-logs.*']\n[everybody]\nsubscribe = ['#']\npublish = ['#']";
+    Policy::parse("fleet", text).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_changes_neither_the_catalog_nor_another_status() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Host::founder(builder(dir.path(), "hub")().policy(fleet_policy())).await;
+    let site = hub.invite(builder(dir.path(), "site")().policy(fleet_policy()), Invite::new()).await;
+    hub.run("copy", forwarder(""), spec("raw.t", "out")).await;
+    site.wait_running("copy", 1).await;
+    let reports = async || hub.plugins.list().await.unwrap().pop().map(|plugin| plugin.nodes.len());
+    wait_for("both reports", async || reports().await.filter(|count| *count == 2).ok_or("one is missing"))
+        .await;
+
+    let catalog = site.node.state().map(&format!("{OBJECT_PREFIX}catalog")).await.unwrap();
+    let status =
+        site.node.state().lww(&format!("{OBJECT_PREFIX}status.{}", hub.node.node_id())).await.unwrap();
+    for refusal in [catalog.shared().delete().await, status.set("{}").await] {
+        assert!(refusal.unwrap_err().to_string().contains("without being an operator"));
+    }
+
+    // The site's owner can lift its own policy, but not that of the hub.
+    site.node.operator().set_policy(Some(Policy::parse("lax", "[all_nodes]\nstate = ['#']").unwrap()));
+    for outcome in [
+        catalog.shared().clone().on_replicas(1).delete().await,
+        status.shared().clone().on_replicas(1).delete().await,
+    ] {
+        assert!(outcome.is_err(), "the hub has confirmed the change");
+    }
+    assert_eq!(reports().await, Some(2));
+    assert_eq!(hub.node.state().map(&format!("{OBJECT_PREFIX}catalog")).await.unwrap().fields().len(), 1);
+    shut_down([&hub, &site]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hub_that_has_lost_the_catalog_recovers_it_from_a_site() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub_builder = builder(dir.path(), "hub");
+    let hub_builder = || hub_builder().policy(fleet_policy()).set("plugins.enabled", "false");
+    let hub = Host::founder(hub_builder()).await;
+    let site = hub.invite(builder(dir.path(), "site")().policy(fleet_policy()), Invite::new()).await;
+    hub.plugins.deploy("copy", forwarder(""), spec("raw.t", "out")).await.unwrap();
+    site.wait_running("copy", 1).await;
+    hub.node.shutdown().await;
+    for entry in std::fs::read_dir(dir.path().join("hub")).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_str().unwrap().starts_with("state.redb") {
+            std::fs::remove_file(entry.path()).unwrap();
+        }
+    }
+
+    let hub = Host::start(hub_builder()).await;
+    let catalog = hub.node.state().map(&format!("{OBJECT_PREFIX}catalog")).await.unwrap();
+    wait_until("the catalog returns", || catalog.fields().len() == 1).await;
+    shut_down([&hub, &site]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_operators_plugin_stops_and_resumes_when_another_adds_it() {
     let dir = tempfile::tempdir().unwrap();

@@ -235,7 +235,7 @@ impl Replica {
         if !self.placement.is_mine(shard) {
             self.sweep_followed(now, shard);
         }
-        self.follows.count_refused(shard);
+        self.follows.note_refused(shard);
     }
 
     fn sweep_followed(&mut self, now: Now, shard: Shard) {

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
+use macula_proto::spelling::readable;
 use macula_proto::{Access, Action, Events, Forbidden, Gate, Key, Name, NodeId, Object, Realm};
 use macula_transport::Claims;
 use parking_lot::Mutex;
@@ -23,7 +24,8 @@ use prometheus_client::registry::Registry;
 use super::admin::Authorizer;
 use super::cover::PLUS;
 use super::denial_log::DenialLog;
-use super::{AdminRefusal, AdminRequest, Consent, Decision, Policy, Principal, Request, Right};
+use super::reserved::{is_foreign_object, is_foreign_procedure};
+use super::{AdminLevel, AdminRefusal, AdminRequest, Consent, Decision, Policy, Principal, Request, Right};
 use crate::realm_keys::RealmSealer;
 use crate::{NodeStatus, StatusSource};
 
@@ -91,6 +93,8 @@ enum Query<'a> {
     Govern,
     /// Replicating shared state.
     Keep,
+    /// Changing a shared object that belongs to the operators or to another node.
+    ChangeReserved,
     /// Subscribing durably to a pattern that the allow rules cover, whatever the deny rules say.
     DurableWithExceptions(&'a str),
     /// Subscribing to a pattern with a user's rights.
@@ -339,6 +343,7 @@ impl NodeGate {
         let principal = Principal::Node(peer);
         let roles = roles.as_slice();
         let is_allowed = match query {
+            Query::Name(Right::Register, name) if is_foreign_procedure(name, peer) => false,
             Query::Name(right, name) => policy.allows(&principal, roles, realm, right, name),
             Query::Announce | Query::Enter => true,
             // Voters also send these requests for their own use, so allow any node that may replicate the
@@ -349,6 +354,11 @@ impl NodeGate {
             }
             Query::Govern => policy.may_replicate(&principal, roles, realm, Right::Log, &GROUP_RIGHTS),
             Query::Keep => policy.may_replicate(&principal, roles, realm, Right::State, &STATE_RIGHTS),
+            // Replicas pass on the changes of other nodes.
+            Query::ChangeReserved => {
+                policy.may_replicate(&principal, roles, realm, Right::State, &STATE_RIGHTS)
+                    || self.authorize(peer, realm, AdminRequest::AtLevel(AdminLevel::Operator)).is_ok()
+            }
             Query::DurableWithExceptions(pattern) => [Right::Subscribe, Right::Durable]
                 .into_iter()
                 .all(|right| policy.rule_set(&principal, roles, realm, right).missing(pattern).is_none()),
@@ -432,6 +442,14 @@ impl Gate for NodeGate {
             &access.action,
         )?;
         self.application.check_further(access)
+    }
+
+    fn check_change(&self, peer: NodeId, realm: &Realm, object: &Name) -> Result<(), Forbidden> {
+        if is_foreign_object(object.as_str(), peer) {
+            let action = format!("change `{}` without being an operator", readable(object.as_str()));
+            self.decide(peer, realm, Query::ChangeReserved, &action)?;
+        }
+        self.application.check_change(peer, realm, object)
     }
 
     fn allows_part(&self, access: Access<'_>, topic: Option<&Name>) -> bool {

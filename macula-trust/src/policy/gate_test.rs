@@ -155,3 +155,30 @@ fn denial_includes_reason() {
         assert!(metrics.contains(&format!("refusals_decided_total{{by=\"{by}\"}} 1")), "{metrics}");
     }
 }
+
+#[test]
+fn node_changes_only_its_own_plugin_objects() {
+    let common = "[all_nodes]\nstate = ['$plugins.#', 'lamps']\nregister = ['$gateway.plugin-logs.*']\n";
+    let home = "home".parse().unwrap();
+    let may_change =
+        |gate: &NodeGate, peer, name: &str| gate.check_change(peer, &home, &name.parse().unwrap()).is_ok();
+    let own_status = format!("-_24plugins.status.{SENSOR}");
+    let other_status = format!("-_24plugins.status.{OTHER}");
+    let reserved = ["-_24plugins.catalog", "-_24plugins.module.ab", "-_24plugins.junk", &other_status];
+    for privilege in
+        ["[role.display]\nstate = ['#']", "[role.display]\nadmin = 'operator'\n[role.x]\nstate = ['#']"]
+    {
+        let gate = gate(Closed::mesh(), Arc::new(AllowAll), &format!("{common}{privilege}"));
+        for name in reserved {
+            assert!(may(&gate, SENSOR, "home", Action::Share(&name.parse().unwrap())), "{name}");
+            assert!(!may_change(&gate, SENSOR, name), "{name}");
+            assert!(may_change(&gate, OTHER, name), "{name} under {privilege}");
+        }
+        assert!(may_change(&gate, SENSOR, &own_status));
+        assert!(may_change(&gate, SENSOR, "lamps"));
+        for (owner, is_allowed) in [(SENSOR, true), (OTHER, false)] {
+            let logs = format!("-_24gateway.plugin-logs.{owner}").parse().unwrap();
+            assert_eq!(may(&gate, SENSOR, "home", Action::Register(&logs)), is_allowed);
+        }
+    }
+}

@@ -59,6 +59,11 @@ impl Gate for ScopeGate {
         self.inner.check_further(self.pass(access)?)
     }
 
+    fn check_change(&self, peer: NodeId, realm: &Realm, object: &Name) -> Result<(), Forbidden> {
+        let access = self.pass(Access { peer, realm, action: Action::Share(object) })?;
+        self.inner.check_change(peer, access.realm, object)
+    }
+
     fn allows_part(&self, access: Access<'_>, topic: Option<&Name>) -> bool {
         let for_user = topic.filter(|_| matches!(access.action, Action::SubscribeAs { .. }));
         let local: Option<Name> =
