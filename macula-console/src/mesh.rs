@@ -26,8 +26,9 @@ pub(crate) fn access(node: &Node) -> api::Access {
         expires_ms: certificate.expires.0,
     });
     let info = mesh.info();
+    let is_waiting = matches!(node.operator().join_failure(), Some(macula::error::JoinError::Unenrolled(_)));
     api::Access {
-        closed: info.as_ref().is_some_and(|info| info.is_closed),
+        closed: info.as_ref().map_or(is_waiting, |info| info.is_closed),
         holds_key: info.as_ref().is_some_and(|info| info.holds_key),
         key_locked: info.as_ref().is_some_and(|info| info.is_locked),
         holders: info.as_ref().map(|info| texts(&info.holders)).unwrap_or_default(),

@@ -40,6 +40,9 @@ pub enum JoinError {
         /// The timeout that expired.
         waited: Duration,
     },
+    /// The node contacts no member until it has enrolled. The text says what it waits for.
+    #[error("{0}")]
+    Unenrolled(String),
 }
 
 impl JoinError {

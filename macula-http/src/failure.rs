@@ -460,6 +460,7 @@ fn join(error: &JoinError) -> CodeAndHint {
             (ErrorCode::Unreachable, Some("check the host name, and that DNS resolves it on this machine"))
         }
         JoinError::Address { .. } => (ErrorCode::Invalid, Some(ADDRESS_HINT)),
+        JoinError::Unenrolled(_) => (ErrorCode::Unreachable, Some("`macula_ctl health` says what to do")),
         JoinError::Connect { cause: TransportError::Myself, .. } => {
             (ErrorCode::Invalid, Some(OTHER_NODE_HINT))
         }

@@ -23,6 +23,7 @@ pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;
 pub use self::metrics::MetricsFormat;
 use crate::Operator;
+pub use crate::node::start_check::check_restart;
 pub use crate::usage::{LinkTraffic, Usage};
 
 impl Operator<'_> {

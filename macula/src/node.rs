@@ -15,6 +15,7 @@ mod reconfigure;
 mod restart;
 mod router;
 mod shutdown;
+pub(crate) mod start_check;
 mod start_time;
 mod startup;
 #[cfg(test)]
@@ -146,8 +147,6 @@ pub(crate) struct Inner {
     pub(crate) certificates: Certificates,
     pub(crate) sites: Arc<SiteKeeper>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
-    /// The reason why a node that enrols in the background has yet to join its mesh.
-    pub(crate) enrolment_wait: Mutex<Option<String>>,
     pub(crate) admin: AdminSocket,
     pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,
     pub(crate) plugins: OnceLock<Arc<dyn PluginHost>>,

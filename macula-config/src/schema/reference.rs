@@ -55,6 +55,9 @@ logs a warning at startup for each value that it overrides, and so does `config 
 `config unset KEY --data-dir DIR` or `--config FILE`. These keys cannot be saved: `node.id`,
 `node.name`, `node.data_dir`, `node.realms`, `admin.socket` and `bootstrap.ticket`.
 
+A change with which the node could not start is refused, such as a `scope.name` that differs from the certified one. `restart`
+checks the configuration file in the same way.
+
 A node starts without a saved value that has become unusable, for example because its file is gone or its port is taken,
 and tries it again at the next start. The health check `config` reports that. A value that restricts the node is never
 left out, and has [the same effect](security.md#damaged-files) as in the configuration file. That includes a listen address,

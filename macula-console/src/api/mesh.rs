@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Access {
     /// Whether only nodes with a certificate are admitted.
     pub closed: bool,
-    /// Mesh name. Absent if the mesh has no authority.
+    /// Mesh name. Absent if the mesh has no authority, or if the node is `closed` and has yet to enrol.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub name: Option<String>,
     /// The SHA-256 of the authority's certificate, in hexadecimal.

@@ -168,12 +168,14 @@ fn status_text(status: &Status, network: Vec<(&'static str, String)>) -> String 
         }
         (None, _) => format!("{}: {}", task.name, task.state),
     };
-    let mut facts = vec![
+    let wait = status.join_failure.clone().filter(|_| status.access.as_ref().is_some_and(is_unenrolled));
+    let mut facts = Vec::from_iter(wait.map(|wait| ("waiting", wait)));
+    facts.extend([
         ("node", status.name.clone()),
         ("id", status.id.clone()),
         ("health", status.health.clone()),
         ("mesh", mesh(status)),
-    ];
+    ]);
     let through = status.seeds.iter().find(|seed| seed.joined);
     facts.extend(through.map(|seed| ("joined through", format!("{} ({})", seed.addr, seed.source))));
     facts.extend([
@@ -217,7 +219,18 @@ fn seeds(all: &[Seed]) -> String {
     lines.join("\n                  ")
 }
 
+/// Returns whether a board has yet to get its certificate.
+pub(super) fn is_unenrolled(access: &Access) -> bool {
+    access.closed && access.name.is_none()
+}
+
+/// The admission of such a board.
+pub(super) const UNENROLLED_ACCESS: &str = "closed: this node talks to no other until it has enrolled";
+
 fn mesh(status: &Status) -> String {
+    if status.access.as_ref().is_some_and(is_unenrolled) {
+        return "not enrolled yet".into();
+    }
     if status.cut_off.is_some() {
         return "cut off; keeps working locally and trying to reconnect".into();
     }
@@ -231,6 +244,9 @@ fn mesh(status: &Status) -> String {
 
 /// Describes the mesh's access mode and the expiry of this node's certificate.
 fn access(access: Option<&Access>) -> String {
+    if access.is_some_and(is_unenrolled) {
+        return UNENROLLED_ACCESS.into();
+    }
     let Some((access, name)) = access.and_then(|access| Some((access, access.name.as_deref()?))) else {
         return "open: any node that reaches this one may join".into();
     };

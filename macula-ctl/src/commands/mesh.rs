@@ -258,6 +258,12 @@ async fn show(client: &Client) -> Result<(), CliError> {
     names::refresh(client).await;
     output::one(&access, || {
         let ids = |ids: &[String]| ids.iter().map(|id| short(id)).collect::<Vec<_>>().join("\n");
+        if super::inspect::is_unenrolled(&access) {
+            return format!(
+                "{}. `macula_ctl health` says what it waits for",
+                super::inspect::UNENROLLED_ACCESS
+            );
+        }
         let Some(name) = &access.name else {
             return "open: any node that reaches one of its nodes may join. `macula_ctl mesh create NAME` creates \
              a certificate authority"

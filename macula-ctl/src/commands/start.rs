@@ -6,7 +6,7 @@ use macula::config::{ConfigError, ConfigErrors, Origin, RawConfig, expanded, sav
 use macula::data_dir::DataDirError;
 use macula::error::BindError;
 use macula::mesh::Ticket;
-use macula::{Config, Node, StartError};
+use macula::{Config, Node, StartError, WeakNode};
 use macula_console::api::ErrorInfo;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
@@ -50,11 +50,12 @@ pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     })?;
     let restart = CancellationToken::new();
     let requested = restart.clone();
+    let running = node.downgrade();
     node.operator().on_restart(move || {
         if !can_restart {
             return Err("its configuration came from a pipe, which cannot be read again".into());
         }
-        check_restart(&args).inspect(|()| requested.cancel())
+        check_restart(&args, &running).inspect(|()| requested.cancel())
     });
     let ready = Ready {
         event: "ready",
@@ -89,12 +90,15 @@ fn can_be_read_again(file: &Path) -> bool {
 }
 
 /// Fails if the node would not come back, for example because its configuration file has a new mistake.
-fn check_restart(args: &Start) -> Result<(), String> {
+fn check_restart(args: &Start, node: &WeakNode) -> Result<(), String> {
     let config = sources(args).map_err(|error| error.to_string())?.build().map_err(|errors| {
         let mistakes: Vec<String> = errors.0.iter().map(locate).collect();
         format!("its configuration is no longer valid: {}", mistakes.join("; "))
     })?;
-    saved::unusable_files(&config).first().map_or(Ok(()), |error| Err(error.to_string()))
+    saved::unusable_files(&config).first().map_or(Ok(()), |error| Err(error.to_string()))?;
+    let Some(node) = node.upgrade() else { return Ok(()) };
+    macula::diagnostics::check_restart(&node, &config)
+        .map_err(|error| format!("it would not start again: {error}"))
 }
 
 /// Returns the place and the key of a mistake. Its full description may quote secrets, which another site must not see.

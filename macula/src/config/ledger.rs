@@ -145,6 +145,11 @@ impl ConfigLedger {
         self.file.values.get(key).is_some_and(|saved| self.base.may_allow_more_than(key, saved))
     }
 
+    /// Returns whether `key` has a saved value that a start may leave out.
+    pub(crate) fn has_fallback(&self, key: &str) -> bool {
+        self.file.values.contains_key(key) && !self.is_restriction(key)
+    }
+
     /// Writes the file if its content has changed, or if it needs a repair.
     pub(crate) fn write(&mut self) -> Result<(), ConfigError> {
         let is_unchanged = self.written.as_ref() == Some(&self.file);

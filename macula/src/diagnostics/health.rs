@@ -94,15 +94,13 @@ impl Node {
                 .filter(|it| [health::name::MESH, health::name::NETWORK].contains(&it.subject));
             outages.filter(|it| it.is_problem()).for_each(|it| it.advice = Some(advice.into()));
         }
-        if let Some(cause) = &*self.inner.enrolment_wait.lock() {
-            findings.retain(|it| it.subject != health::name::MESH);
-            let message =
-                format!("this node has not joined its mesh, and serves only its own clients: {cause}");
-            findings.push(Finding::warning(
-                health::name::MESH,
-                message,
-                "it keeps trying, at least every two minutes",
-            ));
+        if let Some(wait) = self.inner.discovery.enrolment_wait() {
+            // The checks of the policy and the certificate would describe an open mesh.
+            let replaced = [health::name::MESH, health::name::POLICY, health::name::CERTIFICATE];
+            findings.retain(|it| {
+                !replaced.contains(&it.subject) || (it.is_problem() && it.subject != health::name::MESH)
+            });
+            findings.insert(0, Finding::warning(health::name::MESH, wait.message, wait.advice));
         }
         let named = findings.into_iter().map(|finding| self.name_nodes_in(finding));
         HealthReport { checks: named.map(HealthCheck::from_finding).collect(), not_live, not_ready }

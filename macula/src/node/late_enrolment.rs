@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use macula_proto::Backoff;
 use macula_proto::erase::boxed;
-use macula_trust::{MeshFiles, Ticket};
+use macula_trust::{MeshError, MeshFiles, Ticket};
 use tokio::time::sleep;
 
+use super::wiring::enrolment_wait::EnrolmentWait;
 use super::wiring::{enrolment, first_seeds};
 use crate::{Node, WeakNode};
 
@@ -18,7 +19,9 @@ impl Node {
         let config = self.operator().config();
         let is_due = enrolment::is_deferred(&config, self.inner.data.as_ref()) && !config.node.isolated;
         if let Some(ticket) = config.bootstrap.ticket.clone().filter(|_| is_due) {
-            *self.inner.enrolment_wait.lock() = Some("its issuer has yet to answer".into());
+            self.inner
+                .discovery
+                .wait_for_enrolment(EnrolmentWait::for_server(&ticket, "it has only just asked"));
             self.inner
                 .runtime
                 .spawn(boxed(self.closed().run_until_cancelled_owned(run(self.downgrade(), ticket))));
@@ -29,9 +32,9 @@ impl Node {
 async fn run(node: WeakNode, ticket: Ticket) {
     let mut delay = BACKOFF.min;
     while let Some(node) = node.upgrade() {
-        let Err(cause) = enrol(&node, &ticket).await else { return };
-        if node.inner.enrolment_wait.lock().replace(cause.clone()).as_ref() != Some(&cause) {
-            tracing::warn!(%cause, "cannot join the mesh yet; retrying");
+        let Err(wait) = enrol(&node, &ticket).await else { return };
+        if node.inner.discovery.wait_for_enrolment(wait.clone()) {
+            tracing::warn!(cause = %wait.message, advice = %wait.advice, "cannot join the mesh yet; retrying");
         }
         drop(node);
         sleep(delay).await;
@@ -39,12 +42,14 @@ async fn run(node: WeakNode, ticket: Ticket) {
     }
 }
 
-async fn enrol(node: &Node, ticket: &Ticket) -> Result<(), String> {
+async fn enrol(node: &Node, ticket: &Ticket) -> Result<(), EnrolmentWait> {
     let files = node.inner.data.as_ref().map(|data| MeshFiles::of(data.path()));
     if let Some(files) = files.filter(|files| !files.is_member()) {
-        let manager = node.inner.certificates.running().map_err(ToString::to_string)?;
-        manager.join(ticket).await.map_err(|error| error.to_string())?;
+        let name = node.operator().config().enrolment_name();
+        let wait = |error: &MeshError| EnrolmentWait::after(error, ticket, &name);
+        let manager = node.inner.certificates.running().map_err(wait)?;
+        manager.join(ticket).await.map_err(|error| wait(&error))?;
         first_seeds::save(&files, ticket);
     }
-    node.operator().restart().map_err(|why| format!("it has its certificate, and needs a restart: {why}"))
+    node.operator().restart().map_err(|why| EnrolmentWait::for_restart(&why))
 }

@@ -6,6 +6,7 @@ use macula_config::check::{self, OWN_FILES};
 use macula_proto::report;
 
 use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, ConfigLedger, Entry, Raw, redacted};
+use crate::node::start_check;
 use crate::node::wiring::{durable, tags};
 use crate::{Node, Operator};
 
@@ -42,6 +43,7 @@ impl Node {
         }
         // Write first, because a policy ends subscriptions as soon as it is applied.
         if edit.is_saved {
+            start_check::check_edit(self, &earlier, &ledger)?;
             ledger.write()?;
         }
         if let Err(error) = self.apply_config(config, &changed) {

@@ -38,6 +38,7 @@ pub(super) fn blame_saved_values(mut ledger: ConfigLedger, error: StartError) ->
             key.starts_with("quic.") && key.ends_with("_file")
         }
         StartError::Bind(_) => key == "node.address",
+        StartError::Mesh(_) => key == "bootstrap.enrol_in_background",
         StartError::Membership(_) => key.starts_with("membership."),
         _ => false,
     };

@@ -182,7 +182,8 @@ async fn enter_and_open(
     if let Some(layer) = start_options.layers.lowest() {
         enrolment::check_open(config, data.as_ref(), layer)?;
     }
-    enrolment::enter(config, data.as_ref()).await?;
+    let entered = enrolment::enter(config, data.as_ref()).await;
+    entered.map_err(|error| blame_saved_values(ledger.clone(), error))?;
     let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
         .map_err(|error| blame_saved_values(ledger, error))?;
     let is_migrating = inner.core.scope.as_ref().is_some_and(|scope| scope.is_migrating());
@@ -307,7 +308,6 @@ fn open(
         ledger: ArcSwap::from_pointee(ledger),
         restart: OnceLock::new(),
         is_restarting: Default::default(),
-        enrolment_wait: Mutex::default(),
         config_lock: Mutex::new(()),
         realm: config.node.realms.first().cloned().unwrap_or_default(),
         config: ArcSwap::from_pointee(config),

@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 pub(crate) mod discovery;
 pub(crate) mod durable;
 pub(crate) mod enrolment;
+pub(crate) mod enrolment_wait;
 pub(crate) mod first_seeds;
 pub(crate) mod gossip;
 #[cfg_attr(not(feature = "coordination"), path = "wiring/no_groups.rs")]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use macula::backup::{BackupReader, RestoreOptions};
+use macula::config::ConfigEdit;
 use macula::mesh::{BoardDecision, FleetTerms, Invite, MeshError};
 use macula::testing::{Injected, MemoryUdp, Router};
 use macula::{Error, Node, NodeBuilder, Publish};
@@ -305,4 +306,59 @@ async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
     fleet.server.operator().retire_site(shop.node_id(), false).await.unwrap();
     assert_eq!(mesh.label_of(&laptop.node_id()).as_deref(), Some("site1"), "the name is free again");
     assert_eq!(mesh.label_with(&id, "site1").as_deref(), Some("site0"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn value_that_would_stop_the_next_start_is_not_saved() {
+    let fleet = Fleet::start(1).await;
+    let site = &fleet.sites[0];
+    for (key, value, cause) in [
+        ("scope.name", "bus", "certificate is for the scope `site0`"),
+        ("scope.enabled", "false", "would be lost"),
+    ] {
+        let refusal = site.operator().edit_config(&ConfigEdit::save([(key, value)])).unwrap_err();
+        assert!(refusal.to_string().contains(cause), "{refusal}");
+        assert_eq!(
+            site.operator().get_config_at_next_start(key).map(|it| it.value),
+            site.operator().config().get(key)
+        );
+    }
+    site.operator().edit_config(&ConfigEdit::save([("scope.name", "site0")])).unwrap();
+    let without_scope = macula::Config::default();
+    let refusal = macula::diagnostics::check_restart(site, &without_scope).unwrap_err();
+    assert!(refusal.to_string().contains("lacks the section `scope`"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_board_begins_its_health_with_what_it_waits_for() {
+    let fleet = Fleet::start(1).await;
+    let mut approved = FleetTerms::default();
+    approved.needs_approval = true;
+    let board = async |n, name, invite| {
+        let board = fleet.behind_nat(n, invite).await.name(name).set("scope.enabled", "true");
+        board.set("bootstrap.enrol_in_background", "true")
+    };
+    let assert_waits = async |board: NodeBuilder, awaited: &str, advice: &str| {
+        let board = board.start().await.unwrap();
+        sleep(SETTLED).await;
+        let first = board.operator().health_report().await.checks.remove(0);
+        assert!(first.message.starts_with(&format!("this board waits for {awaited} (")), "{first:?}");
+        assert!(first.mend.as_ref().unwrap().contains(advice), "{first:?}");
+        assert_eq!(board.operator().join_failure().unwrap().to_string(), first.message);
+        assert!(board.operator().bootstrap_targets().iter().all(|target| target.last.is_none()));
+        board.shutdown().await;
+    };
+    let plain = || Invite::new().fleet(FleetTerms::default());
+    assert_waits(board(1, "site0", plain()).await, "a free name", "fleet replace site0").await;
+    assert_waits(board(2, "van", Invite::new().fleet(approved)).await, "an approval", "fleet approve van")
+        .await;
+    let late = board(3, "shop", plain()).await;
+    let mesh = fleet.server.operator().mesh();
+    for ticket in mesh.invitations() {
+        mesh.withdraw(&ticket.id.to_string()).await.unwrap();
+    }
+    assert_waits(late, "a valid ticket", "fleet image").await;
+    let stranded = board(4, "shed", plain()).await;
+    fleet.server.shutdown().await;
+    assert_waits(stranded, "an answer from the server", "firewall admits UDP and TCP on port 4000").await;
 }

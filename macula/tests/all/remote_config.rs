@@ -217,6 +217,18 @@ async fn saved_address_that_is_taken_is_left_out_of_the_next_start() {
 }
 
 #[tokio::test]
+async fn address_that_a_start_could_neither_bind_nor_leave_out_is_not_saved() {
+    let dir = TempDir::new().unwrap();
+    let node = builder(&dir, "site").listen("0.0.0.0:0").start().await.unwrap();
+    let save = |address: String| {
+        node.operator().edit_config(&ConfigEdit::save([("node.address", address.as_str())]))
+    };
+    let refusal = save("192.0.2.1:4000".into()).unwrap_err();
+    assert!(refusal.to_string().contains("could not listen there"), "{refusal}");
+    save(format!("127.0.0.1:{}", node.listen_addrs()[0].port())).unwrap();
+}
+
+#[tokio::test]
 async fn node_never_starts_without_its_saved_policy() {
     let dir = TempDir::new().unwrap();
     let start = || builder(&dir, "site").listen("127.0.0.1:0").start();

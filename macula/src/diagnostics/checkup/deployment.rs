@@ -28,7 +28,8 @@ impl Node {
         let members = self.members();
         let quic = self.inner.core.transport.as_quic();
         Deployment {
-            is_closed: quic.is_some_and(|quic| !quic.authorities().is_empty()),
+            is_closed: quic.is_some_and(|quic| !quic.authorities().is_empty())
+                || self.inner.discovery.enrolment_wait().is_some(),
             policy_rules: self.operator().policy().policy.map(|policy| policy.len()),
             anonymous_may_publish: self
                 .operator()

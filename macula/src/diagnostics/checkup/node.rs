@@ -20,11 +20,19 @@ impl Node {
     async fn network_findings(&self, addr: Option<&str>) -> Vec<CheckupFinding> {
         let core = &self.inner.core;
         let discovery = &self.inner.discovery;
+        let seeds = discovery.seeds.lock().entries().into_iter().map(|entry| entry.seed).collect();
+        let names = resolve::check_names(&discovery.resolver, seeds).await;
+        if let Some(wait) = discovery.enrolment_wait() {
+            // The other checks need members, which the node may not contact yet.
+            return [Finding::failure(super::Subject::Mesh, wait.message, wait.advice)]
+                .into_iter()
+                .chain(names)
+                .collect();
+        }
         let quic = core.transport.as_quic();
         let certificate = quic.map(check_certificate);
-        let mut findings: Vec<_> = certificate.iter().cloned().chain([self.check_mesh()]).collect();
-        let seeds = discovery.seeds.lock().entries().into_iter().map(|entry| entry.seed).collect();
-        findings.extend(resolve::check_names(&discovery.resolver, seeds).await);
+        let mut findings: Vec<_> =
+            certificate.iter().cloned().chain([self.check_mesh()]).chain(names).collect();
 
         let mut reports = Vec::new();
         if let Some((quic, certificate)) = quic.zip(certificate) {

@@ -36,7 +36,7 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
             false => Finding::ok(CONFIG, setting.message),
         });
     }
-    let is_enrolling = node.inner.enrolment_wait.lock().is_some();
+    let is_enrolling = node.inner.discovery.enrolment_wait().is_some();
     if !is_enrolling && core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {
         let message = |key| format!("`{key}` has no effect in an open mesh");
         if !config.forward.services.is_empty() {
@@ -53,6 +53,7 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::wiring::enrolment_wait::EnrolmentWait;
 
     #[tokio::test]
     async fn an_unused_setting_neither_degrades_the_node_nor_hides_a_warning() {
@@ -63,7 +64,7 @@ mod tests {
         node.operator().set_config("forward.services", "ssh=22").unwrap();
         assert_eq!(severities(), [Severity::Ok, Severity::Warning]);
 
-        *node.inner.enrolment_wait.lock() = Some("its issuer has yet to answer".into());
+        node.inner.discovery.wait_for_enrolment(EnrolmentWait::for_restart("it is a test"));
         assert_eq!(severities(), [], "a board that has yet to enrol is not in an open mesh");
     }
 }

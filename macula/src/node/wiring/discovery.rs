@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::enrolment_wait::EnrolmentWait;
 use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
@@ -44,6 +45,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Discovery {
     joiner: Joiner<Layers>,
     started: Instant,
+    enrolment_wait: Mutex<Option<EnrolmentWait>>,
 }
 
 impl Discovery {
@@ -76,11 +78,21 @@ impl Discovery {
             events,
             rng_seed,
         );
-        Self { joiner, started: Instant::now() }
+        Self { joiner, started: Instant::now(), enrolment_wait: Mutex::default() }
     }
 
     pub(crate) fn mute(&self) {
         self.joiner.mute();
+    }
+
+    /// Returns the reason why a node that enrols in the background has yet to join its mesh.
+    pub(crate) fn enrolment_wait(&self) -> Option<EnrolmentWait> {
+        self.enrolment_wait.lock().clone()
+    }
+
+    /// Records that reason, and returns whether it has changed.
+    pub(crate) fn wait_for_enrolment(&self, wait: EnrolmentWait) -> bool {
+        self.enrolment_wait.lock().replace(wait.clone()) != Some(wait)
     }
 
     pub(crate) fn core(&self) -> &Core {
@@ -194,7 +206,12 @@ impl Discovery {
     }
 
     pub(crate) fn targets(&self) -> Vec<TargetStatus> {
-        self.joiner.targets()
+        let mut targets = self.joiner.targets();
+        // The node's own transport refuses these attempts until it has enrolled.
+        if self.enrolment_wait.lock().is_some() {
+            targets.iter_mut().for_each(|target| target.last = None);
+        }
+        targets
     }
 
     /// Replaces the configured seeds, keeping those that were added at run time.
@@ -268,7 +285,9 @@ impl Discovery {
 
     /// Returns the error of the last failed attempt, if none has succeeded since.
     pub(crate) fn failure(&self) -> Option<JoinError> {
-        self.joiner.failure()
+        self.enrolment_wait()
+            .map(|wait| JoinError::Unenrolled(wait.message))
+            .or_else(|| self.joiner.failure())
     }
 
     pub(crate) fn is_alone(&self) -> bool {

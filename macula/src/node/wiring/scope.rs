@@ -64,16 +64,13 @@ pub(crate) fn guarded(member: Option<&ScopeMember>, gate: &Arc<dyn Gate>) -> Arc
 }
 
 impl ScopeMember {
-    /// Returns `None` if the node has no scope. Blocks on disk I/O.
-    pub(crate) fn open(
+    /// Returns the scope with which a node whose certificate has `roles` would start. Blocks on disk I/O, but changes nothing.
+    pub(crate) fn plan(
         config: &Config,
-        identity: &Identity,
-        trust_store: &TrustStore,
+        roles: &[String],
         data: Option<&DataDir>,
-    ) -> Result<Option<Arc<Self>>, ConfigError> {
-        let claims = identity.chain().first().and_then(Claims::of).unwrap_or_default();
-        let certified = certified_scope(&claims.roles);
-        let Some(scope) = config.build_scope(certified)? else {
+    ) -> Result<Option<Scope>, ConfigError> {
+        let Some(scope) = config.build_scope(certified_scope(roles))? else {
             // A forgotten configuration file must not expose the site's topics.
             let is_unset = config.entry("scope.enabled")?.origin == Origin::Default;
             if is_unset && data.is_some_and(|data| data.scope_file().exists()) {
@@ -86,6 +83,26 @@ impl ScopeMember {
                             scope enabled and `scope.shared = [\"#\"]`, until `macula_ctl health` is `ok`";
                 return Err(check::invalid(config, "scope.enabled", &rule));
             }
+            return Ok(None);
+        };
+        if !cfg!(feature = "coordination") {
+            let rule = "the program must be built with the feature `coordination` of the crate `macula`";
+            return Err(check::invalid(config, "scope.enabled", &rule));
+        }
+        Ok(Some(scope))
+    }
+
+    /// Returns `None` if the node has no scope. Blocks on disk I/O.
+    pub(crate) fn open(
+        config: &Config,
+        identity: &Identity,
+        trust_store: &TrustStore,
+        data: Option<&DataDir>,
+    ) -> Result<Option<Arc<Self>>, ConfigError> {
+        let claims = identity.chain().first().and_then(Claims::of).unwrap_or_default();
+        let certified = certified_scope(&claims.roles);
+        let Some(scope) = Self::plan(config, &claims.roles, data)? else {
+            let is_unset = config.entry("scope.enabled")?.origin == Origin::Default;
             if let Some(name) = certified.filter(|_| is_unset) {
                 tracing::warn!(
                     "the certificate names the scope `{name}`, which has no effect without `scope.enabled`"
@@ -94,10 +111,6 @@ impl ScopeMember {
             data.into_iter().for_each(ScopeFile::remove);
             return Ok(None);
         };
-        if !cfg!(feature = "coordination") {
-            let rule = "the program must be built with the feature `coordination` of the crate `macula`";
-            return Err(check::invalid(config, "scope.enabled", &rule));
-        }
         let me = identity.id();
         let file = ScopeFile::open(data, &scope);
         let scope = scope.with_former_prefix(file.former_prefix());
