@@ -213,4 +213,27 @@ mod tests {
         let settings = replace_paths(&blocks(&page, "toml").concat(), |path| format!("<{path}>"));
         assert!(settings.contains("macula = { <macula> }") && !settings.contains("[patch"), "{settings}");
     }
+
+    /// Windows checks out the links in `macula-platform` as plain files.
+    #[cfg(unix)]
+    #[test]
+    fn patch_sections_of_earlier_releases_resolve_to_the_registry() {
+        let root = workspace_root();
+        let project = std::env::temp_dir().join(format!("macula-patched-{}", std::process::id()));
+        for directory in ["patches", "macula-platform"] {
+            let patches = ["base2histogram", "display-more"]
+                .map(|name| format!("{name} = {{ path = {:?} }}\n", root.join(directory).join(name)));
+            let manifest = format!(
+                "[package]\nname = \"patched\"\nedition = \"2024\"\n[dependencies]\nbase2histogram = \"0.2\"\n\
+                 display-more = \"0.2\"\n[workspace]\n[patch.crates-io]\n{}",
+                patches.concat()
+            );
+            write(&project.join("Cargo.toml"), &manifest).unwrap();
+            write(&project.join("src/lib.rs"), "").unwrap();
+            output(cargo(&project, &["generate-lockfile", "--offline"])).unwrap();
+            let lock = read(&project.join("Cargo.lock")).unwrap();
+            fs::remove_dir_all(&project).unwrap();
+            assert_eq!(lock.matches("[[patch.unused]]").count(), 2, "{lock}");
+        }
+    }
 }

@@ -11,10 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 37] = [
-    // These two are used by openraft alone.
-    ("base2histogram", 0, Some(&[])),
-    ("display-more", 0, Some(&[])),
+const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
     ("macula-testkit", 0, Some(&[])),
     ("macula-proto", 0, Some(&[])),
     ("macula-transport", 1, Some(&["macula-proto"])),
