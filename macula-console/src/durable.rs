@@ -1,5 +1,6 @@
 //! Handlers for durable subscriptions and the outbox.
 
+use macula::gateway::ClientInfo;
 use macula::pubsub::durable::{Backlog, DurableOptions, Loss, UNROUTED_QUEUE, Undelivered, WhenFull};
 use macula::{Node, NodeId};
 use schemars::JsonSchema;
@@ -142,7 +143,16 @@ pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
     let node = &request.node;
     let is_outgoing =
         |it: &api::Backlog| !it.local || (it.name.starts_with(UNROUTED_QUEUE) && it.messages > 0);
+    let mut clients = node.operator().gateway().map(|gateway| gateway.clients()).unwrap_or_default();
+    clients.retain(|client| client.from.is_none() && client.queued > 0);
+    let session = |it: ClientInfo| api::SessionBacklog {
+        user: it.user,
+        client: it.client,
+        messages: it.queued,
+        bytes: it.queued_bytes,
+    };
     json(api::Outbox {
+        sessions: clients.into_iter().map(session).collect(),
         persistent: node.operator().is_outbox_persistent(),
         disk_error: node.operator().outbox_error(),
         backlogs: backlogs(node).into_iter().filter(is_outgoing).collect(),

@@ -183,6 +183,12 @@ fn fleet_routes() -> Vec<Route> {
         get("/v1/fleet/boards", VIEWER, fleet::waiting, "Lists the boards that wait for a decision."),
         put("/v1/fleet/approvals/{name}", OPERATOR, fleet::approve, "Approves a board, given by name or id."),
         put("/v1/fleet/replacements/{name}", OPERATOR, fleet::replace, "Lets a new board replace a site's."),
+        post(
+            "/v1/fleet/replacements/{name}/sessions",
+            OPERATOR,
+            fleet::collect_sessions,
+            "Copies a replaced board's sessions.",
+        ),
         delete("/v1/fleet/replacements/{name}", OPERATOR, fleet::keep, "Cancels the replacement of a board."),
         get(
             "/v1/assignment",

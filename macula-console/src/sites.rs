@@ -173,6 +173,7 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         disk_free_bytes: report.and_then(|report| report.disk_free_bytes),
         memory_free_bytes: report.and_then(|report| report.memory_free_bytes),
         clients: report.map(|report| report.clients),
+        session_messages: report.and_then(|report| report.session_messages),
         lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
         scope: site.scope,

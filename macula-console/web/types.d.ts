@@ -580,6 +580,7 @@ export interface FleetSite {
   memory_free_bytes?: number | null;
   clients?: number | null;
   lost_messages?: number | null;
+  session_messages?: number | null;
   reported_ms: number | null;
   last_message_ms?: number | null;
   scope?: string | null;

@@ -105,6 +105,23 @@ pub struct Outbox {
     pub disk_error: Option<String>,
     /// The backlog of each durable subscription on another node.
     pub backlogs: Vec<Backlog>,
+    /// The sessions in which messages wait for a disconnected client of this node's gateway.
+    #[serde(default)]
+    pub sessions: Vec<SessionBacklog>,
+}
+
+/// The messages that wait for one disconnected client.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SessionBacklog {
+    /// The client's user.
+    pub user: String,
+    /// The client's identifier.
+    pub client: String,
+    /// Number of queued messages.
+    pub messages: u64,
+    /// Size of the queued messages in bytes.
+    pub bytes: u64,
 }
 
 /// Response to `DELETE /v1/outbox`.

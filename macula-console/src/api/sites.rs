@@ -60,6 +60,8 @@ pub struct Site {
     /// Time of the last message of the site's MQTT clients in Unix milliseconds, as of its last answer. The live view
     /// omits it for this node.
     pub last_message_ms: Option<u64>,
+    /// Number of messages that wait in the sessions of the site's disconnected clients, as of its last answer.
+    pub session_messages: Option<u64>,
     /// The scope in the site's certificate, by which it is shown and selected.
     pub scope: Option<String>,
     /// Whether the site's part of the fleet file is in force. Absent unless this node has one or has lost it.

@@ -9,7 +9,7 @@ use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::latest::DurableBatch;
 use macula_console::api::{
     Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
-    DurablePull, ErrorCode, Loss, Outbox, Pull, WhenFull,
+    DurablePull, ErrorCode, Loss, Outbox, Pull, SessionBacklog, WhenFull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -189,6 +189,13 @@ fn print_outbox(outbox: &Outbox) -> Result<(), CliError> {
             output::rows(&outbox.backlogs.iter().map(OutboxRow).collect::<Vec<_>>())?;
         }
     }
+    if !outbox.sessions.is_empty() {
+        let messages = count(outbox.sessions.iter().map(|session| session.messages).sum::<u64>(), "message");
+        output::say(&format!("note: this node also holds {messages} for disconnected clients"));
+        if output::format() == Format::Table {
+            output::rows(&outbox.sessions)?;
+        }
+    }
     if !outbox.persistent {
         output::say("note: this node has no data directory, so its outbox is lost when it stops");
     }
@@ -231,6 +238,16 @@ impl Row for Backlog {
         cells.push(("expiry", span(self.expiry_s)));
         cells.extend(queue_cells(self));
         cells
+    }
+}
+
+impl Row for SessionBacklog {
+    fn cells(&self) -> Vec<Cell> {
+        vec![
+            ("user", self.user.clone()),
+            ("client", self.client.clone()),
+            ("messages", self.messages.to_string()),
+        ]
     }
 }
 

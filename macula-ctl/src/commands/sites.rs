@@ -127,6 +127,7 @@ impl Row for Site {
             ("health", or_dash(health(self))),
             ("backlog here", or_dash((!self.is_self).then(|| self.backlog.messages.to_string()))),
             ("backlog there", or_dash(self.outbox.map(|outbox| outbox.messages.to_string()))),
+            ("in sessions", or_dash(self.session_messages.map(|messages| messages.to_string()))),
             ("failing plugins", or_dash(Some(self.failing_plugins.join(",")))),
             ("free disk", or_dash(self.disk_free_bytes.map(size))),
             ("free memory", or_dash(self.memory_free_bytes.map(size))),

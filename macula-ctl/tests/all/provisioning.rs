@@ -137,6 +137,40 @@ fn twenty_clones_catch_up_with_a_change_and_a_new_board_takes_over_its_site() {
 }
 
 #[test]
+fn commands_in_the_sessions_of_a_working_board_are_shown_and_handed_over() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let old = board(&user, "old", "van");
+    wait_for_settings(&user, &[("current", 1)]);
+    let valve = |board: &str| Device::resume(&mqtt(&user, board), "valve", Some(("sensor", "old"))).0;
+    valve("old").subscribe("command/valve");
+    user.wait_for(&["outbox"], "the session", |all| all.to_string().contains("sites.van.command"));
+    user.json(&["publish", "sites/van/command/valve", "open", "--ack"]);
+    user.wait_for(&["--node", "old", "outbox"], "the command", |outbox| {
+        outbox["sessions"][0]["messages"] == 1
+    });
+    assert_eq!(user.json(&["sites", "--name", "van"])[0]["session_messages"], 1);
+
+    stop(&user, "old", old);
+    let printed = succeeds(&user, "replace van");
+    assert!(printed.contains("only the old board has 1 waiting message"), "{printed}");
+    let old = board(&user, "old", "van");
+    wait_until("the handover", || {
+        succeeds(&user, "replace van").contains("the server has 1 waiting message")
+    });
+    stop(&user, "old", old);
+    user.json(&["publish", "sites/van/command/valve", "close", "--ack"]);
+
+    let _new = board(&user, "new", "van");
+    user.wait_for(&["sites", "--cached"], "the retirement", |sites| {
+        !sites.to_string().contains("is_being_replaced")
+    });
+    let mut valve = valve("new");
+    assert_eq!([valve.receive().1, valve.receive().1], ["open", "close"]);
+    assert_eq!(user.json(&["durable", "losses"]), serde_json::json!([]));
+}
+
+#[test]
 fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
     let user = User::new();
     let _server = server(&user, "init --approval");

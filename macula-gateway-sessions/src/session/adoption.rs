@@ -43,11 +43,14 @@ impl Session {
         let adoption = OutboxPosition::adoption_of(message);
         let state = self.state.lock();
         let has_claimed = state.pending.claimed.matches(topic);
-        // A session of an earlier run does not know which of this node's messages it has had.
+        let mut moved = state.subscriptions.values().filter(|it| it.provenance != Provenance::Client);
+        let has_moved = moved.any(|it| it.subscription.pattern.matches(topic));
+        // Without a claim, nothing has recorded whether the session has had later messages of this node.
         let node = state.replication.node();
-        if state.is_restored
+        let is_own = message.publisher == node.node_id();
+        if is_own
             && !has_claimed
-            && message.publisher == node.node_id()
+            && (state.is_restored || !has_moved)
             && node.operator().proxy().is_replacement()
         {
             return false;
@@ -56,10 +59,8 @@ impl Session {
             let is_its_round = !has_claimed || state.starts.is_claiming(topic);
             return is_its_round && !state.has_started_clean && !state.ownership.is_copy();
         }
-        let mut moved = state.subscriptions.values().filter(|it| it.provenance != Provenance::Client);
         // A rebuilt gateway inherits messages for the new sessions of its former clients.
-        adoption >= state.pending.first_adoption
-            && (arrival == Arrival::Inherited || moved.any(|it| it.subscription.pattern.matches(topic)))
+        adoption >= state.pending.first_adoption && (arrival == Arrival::Inherited || has_moved)
     }
 
     /// Records that the ADOPT directives from the number `adoption` on include the session's patterns.

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
@@ -150,6 +151,11 @@ impl Proxy<'_> {
     /// Returns whether a node holds the authority's key, as the servers of a fleet do.
     pub fn is_key_holder(self, node: &NodeId) -> bool {
         self.node.inner.trust_store.is_key_holder(node)
+    }
+
+    /// Returns whether the node is stopping only to [restart](Operator::restart).
+    pub fn is_restarting(self) -> bool {
+        self.node.inner.is_restarting.load(Ordering::Relaxed)
     }
 
     /// Makes other nodes keep their further messages for this proxy for `duration`.

@@ -108,7 +108,7 @@ impl Operator<'_> {
             let backlogs = backlogs_for(&node, site);
             let has_sessions = backlogs.iter().any(|backlog| backlog.name == GATEWAY_SUBSCRIPTION);
             // The sessions go last, since the board takes no commands afterwards.
-            boxed(undelivered::drain(&node, site)).await;
+            boxed(undelivered::drain(&node, site, true)).await;
             let handover = match node.operator().gateway().filter(|_| has_sessions && manager.holds_key()) {
                 Some(gateway) => gateway.hand_over_board(site, HandoverStep::Finish { successor }).await?,
                 None => None,
@@ -116,7 +116,8 @@ impl Operator<'_> {
             for backlog in backlogs {
                 node.operator().assign_durable(backlog.realm, site, &backlog.name, successor).await?;
             }
-            let outbox = boxed(undelivered::drain(&node, site)).await;
+            let has_stopped = !has_sessions || handover.is_some_and(|handover| handover.is_final);
+            let outbox = boxed(undelivered::drain(&node, site, has_stopped)).await;
             let sessions = has_sessions.then(|| undelivered::LeftInSessions::of(&node, site, handover));
             manager.retire_node(site)?;
             if let Some(outbox) = outbox {

@@ -35,15 +35,16 @@ pub(super) struct LeftInSessions {
     is_present: bool,
 }
 
-/// Waits for as long as a board's outbox shrinks. Returns `None` if nothing suggests that messages remain.
-pub(super) async fn drain(node: &Node, board: NodeId) -> Option<Undelivered> {
+/// Waits for as long as a board's outbox shrinks. Returns `None` if nothing suggests that messages remain. A board that has left
+/// may have done so only to restart, and has then failed unless it `has_stopped`.
+pub(super) async fn drain(node: &Node, board: NodeId, has_stopped: bool) -> Option<Undelivered> {
     let find = || node.operator().site_states().into_iter().find(|site| site.id == board);
     let mut before = u64::MAX;
     loop {
         let is_current = find()?.state.is_present() && query::ask(node, board, &[], false).await.is_ok();
         let Site { state, report, name, .. } = find()?;
         let messages = report.map_or(0, |report| report.outbox.messages);
-        if messages == 0 && (is_current || state == SiteState::Left) {
+        if messages == 0 && (is_current || state == SiteState::Left && has_stopped) {
             return None;
         }
         if !is_current || messages >= before {

@@ -40,6 +40,7 @@ export function backlogCard(site, answers, handle) {
     ['From the site', outbox ? [shownBacklog(outbox), oldest > 0 && `, for up to ${duration(oldest * 1000)}`,
       !backlogs && site.reported_ms && h('small', {}, ' as of ', ago(site.reported_ms, ' ago'))] : 'unknown'],
     ['For the site', !site.is_self && shownBacklog(site.backlog)],
+    ['In sessions', Boolean(site.session_messages) && count(site.session_messages ?? 0, 'message')],
     ['Lost', typeof site.lost_messages === 'number' && (site.lost_messages ? count(site.lost_messages, 'message') : 'none')],
   ]), command(isPresent(site) && !site.is_self ? shell('macula_ctl', '--site', handle, 'outbox') : 'macula_ctl outbox'));
 }

@@ -105,7 +105,8 @@ impl Uploader {
         let watchers = std::mem::take(&mut *self.watchers.lock());
         watchers.iter().for_each(|(_, ended)| ended.cancel());
         let has_had_sessions = operator.local_backlog(&node.realm(), GATEWAY_SUBSCRIPTION).is_some();
-        if operator.scope().is_none() || !has_had_sessions && watchers.is_empty() {
+        let is_restarting = operator.proxy().is_restarting();
+        if operator.scope().is_none() || watchers.is_empty() && (is_restarting || !has_had_sessions) {
             return;
         }
         let mut servers: Vec<NodeId> = node.members().iter().map(macula::Member::id).collect();
@@ -113,7 +114,8 @@ impl Uploader {
         if servers.is_empty() {
             return;
         }
-        let inventory = self.final_inventory().await;
+        // After a restart, the board may accept messages without ever reaching a server again.
+        let inventory = Inventory { is_final: !is_restarting, ..self.final_inventory().await };
         let within = operator.config().state.handover_timeout / 2;
         let updating = async {
             for server in servers {

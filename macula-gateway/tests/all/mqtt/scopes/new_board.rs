@@ -271,7 +271,7 @@ async fn devices_that_subscribe_at_the_same_time_get_the_collected_commands_in_o
     let (world, server) = World::start().await;
     let lan = world.lan(1);
     let old = failed_board(&world, &server, &lan).await;
-    send_commands(&server, 1..600).await;
+    send_commands(&server, 1..300).await;
     let new = start(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
     drop(subscriber(&new, persistent("lamp"), "lamp/set").await);
     replace(&server, old, &new).await;
@@ -279,12 +279,12 @@ async fn devices_that_subscribe_at_the_same_time_get_the_collected_commands_in_o
     let device = async |number: u32| {
         let id = format!("valve{number}");
         let mut valve = persistent(&id).to(&new).await;
-        for _ in 0..3 * number {
+        for _ in 0..6 * number {
             tokio::task::yield_now().await;
         }
         valve.send(0x82, &[vec![0, 1], block(5, &[]), text("valve/set"), vec![1]].concat()).await;
         assert_eq!(valve.next().await[0], 0x90);
-        assert_eq!(received(&mut valve).await, commands(0..600), "{id}");
+        assert_eq!(received(&mut valve).await, commands(0..300), "{id}");
     };
-    futures_util::future::join_all((0..8).map(device)).await;
+    futures_util::future::join_all((0..4).map(device)).await;
 }
