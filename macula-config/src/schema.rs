@@ -789,6 +789,10 @@ schema! {
 
         /// Whether this node's captures store the sites' `$fleet` reports even if their patterns do not name that level.
         capture_reports: bool = Kind::Flag, Some("true"), STARTUP;
+
+        /// Whether the full backlog of a site's durable subscription may make this node refuse publishers. If not, it drops
+        /// its oldest messages, so that no site can hold up the messages for the others.
+        sites_may_refuse: bool = Kind::Flag, Some("true"), Change::Live;
     }
 }
 

@@ -72,6 +72,9 @@ pub struct Limits {
     /// The action for proxies, queue groups, links and bridges instead of [`WhenFull::Refuse`]. Defaults to
     /// [`WhenFull::DropOldest`].
     pub when_full_for_gateways: WhenFull,
+    /// Whether the full backlog of a [site's](Visibility::is_site) subscription may refuse publishers. Otherwise it drops
+    /// its oldest messages, whatever the subscription has chosen. On by default.
+    pub sites_may_refuse: bool,
     /// Default idle expiry for this node's subscriptions. Defaults to 30 days.
     pub expiry: Duration,
 }
@@ -99,6 +102,7 @@ impl Default for Limits {
             backlog_bytes_max: 512 * MIB,
             when_full: WhenFull::Refuse,
             when_full_for_gateways: WhenFull::DropOldest,
+            sites_may_refuse: true,
             expiry: Duration::from_secs(30 * 24 * 60 * 60),
         }
     }

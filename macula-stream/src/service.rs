@@ -137,6 +137,7 @@ impl<T: Transport> Durable<T> {
         let limits = if is_volatile { config.limits.in_memory() } else { config.limits };
         let metrics = DurableMetrics::default();
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
+        store.ledger().visibility = config.visibility.clone();
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
         let last_for_own_proxy = AtomicU64::new(store.ledger().synced_index());

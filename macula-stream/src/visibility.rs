@@ -14,6 +14,12 @@ pub trait Visibility: Debug + Send + Sync + 'static {
 
     /// Returns a counter that changes whenever a hidden node may have become visible.
     fn generation(&self) -> u64;
+
+    /// Returns whether `node` is a site, to whose backlogs [`Limits::sites_may_refuse`](crate::Limits::sites_may_refuse)
+    /// applies. By default, no node is.
+    fn is_site(&self, _node: &NodeId) -> bool {
+        false
+    }
 }
 
 /// A [`Visibility`] under which every node learns all subscriptions.

@@ -48,7 +48,9 @@ impl Ledger {
 
     /// Returns the policy for a reader's full backlog.
     pub(crate) fn when_full(&self, Reader { destination, .. }: &Reader) -> WhenFull {
-        match destination.is_released && destination.successor.is_none() {
+        let is_confined = !self.limits.sites_may_refuse
+            && destination.remote_owner().is_some_and(|owner| self.visibility.is_site(&owner));
+        match is_confined || (destination.is_released && destination.successor.is_none()) {
             true => WhenFull::DropOldest,
             false => self.limits.policy_for(&destination.definition),
         }

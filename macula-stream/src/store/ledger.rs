@@ -22,6 +22,7 @@ use super::space::{Refusal, Space};
 use crate::config::Limits;
 use crate::drop_reason::DropReason;
 use crate::metrics::DurableMetrics;
+use crate::visibility::{AllVisible, Visibility};
 
 /// Number of unwritten bytes at which backpressure is applied to publishers and peers.
 const UNWRITTEN_BYTES_HIGH: u64 = 4 * 1024 * 1024;
@@ -53,6 +54,7 @@ pub(crate) struct Ledger {
     pub(super) last_unheld: u64,
     pub(super) synced_queues: SyncedQueues,
     pub(super) limits: Limits,
+    pub(crate) visibility: Arc<dyn Visibility>,
     pub(crate) run: u64,
     /// Total size of all segments.
     pub(super) disk_bytes: u64,
@@ -114,6 +116,7 @@ impl Ledger {
             unlogged_finals,
             state,
             limits,
+            visibility: Arc::new(AllVisible),
             run,
             changed: BTreeSet::new(),
             slow: BTreeSet::new(),

@@ -5,6 +5,8 @@ use std::time::Duration;
 use macula::backup::{BackupReader, RestoreOptions};
 use macula::config::ConfigEdit;
 use macula::mesh::{BoardDecision, FleetTerms, Invite, MeshError};
+use macula::pubsub::SubscribeOptions;
+use macula::pubsub::durable::WhenFull;
 use macula::testing::{Injected, MemoryUdp, Router};
 use macula::{Error, Node, NodeBuilder, Publish};
 use macula_testkit::wait_until_within;
@@ -48,7 +50,8 @@ impl Fleet {
         let internet = MemoryUdp::default();
         let data = TempDir::new().unwrap();
         let server = builder(internet.clone(), &data, "server").listen("203.0.113.1:4000");
-        let server = server.set("fleet.report", "true").start().await.unwrap();
+        let server =
+            server.set("fleet.sites_may_refuse", "false").set("fleet.report", "true").start().await.unwrap();
         server.operator().mesh().create("fleet", Vec::new()).await.unwrap();
         server.operator().deploy_policy(POLICY, false).await.unwrap();
         let mut fleet = Self { internet, data, server, sites: Vec::new() };
@@ -306,6 +309,22 @@ async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
     fleet.server.operator().retire_site(shop.node_id(), false).await.unwrap();
     assert_eq!(mesh.label_of(&laptop.node_id()).as_deref(), Some("site1"), "the name is free again");
     assert_eq!(mesh.label_with(&id, "site1").as_deref(), Some("site0"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_backlog_of_a_site_refuses_no_publisher_at_the_server() {
+    let fleet = Fleet::start(1).await;
+    let options = SubscribeOptions::default().durable("hog").unwrap();
+    let options = options.when_full(WhenFull::Refuse).backlog_bytes_max(64 << 10);
+    drop(fleet.sites[0].subscribe_durable(fleet.server.realm(), "fleet.#", options).await.unwrap());
+    sleep(SETTLED).await;
+    fleet.sites[0].shutdown().await;
+    for _ in 0..20 {
+        let firmware = Publish::new("fleet.firmware", vec![7; 10_000]).unwrap();
+        fleet.server.publish_acknowledged(firmware, SETTLED).await.unwrap();
+    }
+    let backlog = fleet.server.operator().backlogs().into_iter().find(|it| it.name == "hog").unwrap();
+    assert!(backlog.dropped > 0, "{backlog:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -24,12 +24,13 @@ const POLICY_FILE: &str = "policy.toml";
 const SITE_FILE: &str = "site.toml";
 
 /// The values that a server gets unless it has others.
-const SETTINGS: [(&str, &str); 7] = [
+const SETTINGS: [(&str, &str); 8] = [
     ("admin.remote", "change"),
     ("admin.site_metrics", "true"),
     ("fleet.capture_reports", "false"),
     ("fleet.monitor", "true"),
     ("fleet.report", "true"),
+    ("fleet.sites_may_refuse", "false"),
     ("fleet.wills", "true"),
     ("security.policy_from_mesh", "true"),
 ];

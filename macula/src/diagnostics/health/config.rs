@@ -5,6 +5,7 @@ use macula_diagnostics::health::name::CONFIG;
 use macula_diagnostics::{Finding, Severity};
 
 use crate::Node;
+use crate::config::Origin;
 
 impl Node {
     pub(super) fn config_checks(&self) -> Vec<HealthFinding> {
@@ -35,6 +36,13 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
             true => Finding::warning(CONFIG, setting.message, "correct or remove it, and restart the node"),
             false => Finding::ok(CONFIG, setting.message),
         });
+    }
+    if config.fleet.monitor
+        && config.entry("fleet.sites_may_refuse").is_ok_and(|it| it.origin == Origin::Default)
+    {
+        let message = "a site's full backlog can stop this node's messages to all sites: `macula_ctl fleet init` \
+                       prevents that with `fleet.sites_may_refuse = false`";
+        findings.push(Finding::ok(CONFIG, message));
     }
     let is_enrolling = node.inner.discovery.enrolment_wait().is_some();
     if !is_enrolling && core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {

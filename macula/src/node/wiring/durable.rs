@@ -69,6 +69,7 @@ pub(crate) fn limits(config: &Config) -> Limits {
     limits.bytes_max = config.durable.bytes_max;
     limits.backlog_bytes_max = config.durable.backlog_bytes_max;
     limits.expiry = config.durable.expiry;
+    limits.sites_may_refuse = config.fleet.sites_may_refuse;
     match config.durable.when_full {
         WhenFull::DropOldest => limits.when_full = macula_stream::WhenFull::DropOldest,
         WhenFull::Refuse => limits.when_full_for_gateways = macula_stream::WhenFull::Refuse,

@@ -24,6 +24,10 @@ impl Visibility for SegmentVisibility {
     fn generation(&self) -> u64 {
         self.0.segment_generation()
     }
+
+    fn is_site(&self, node: &NodeId) -> bool {
+        self.0.certified_scope(node).is_some()
+    }
 }
 
 pub(crate) fn limit_member_lists(membership: &AnyMembership, store: TrustStore) {
