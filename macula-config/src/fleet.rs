@@ -43,6 +43,8 @@ pub struct FleetFile {
     sections: Vec<Section>,
 }
 
+macula_proto::opaque_debug!(FleetFile);
+
 /// The part of a [`FleetFile`] that applies to one site.
 #[derive(Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -52,6 +54,8 @@ pub struct SiteValues {
     /// The passwords of each user, separated by a space. Only hashes can be told apart in this form.
     pub users: BTreeMap<String, String>,
 }
+
+macula_proto::opaque_debug!(SiteValues);
 
 /// The passwords of a user in one section.
 #[derive(Clone)]
@@ -66,6 +70,8 @@ pub struct UserEntry {
     /// The position of the value in the file.
     pub span: Range<usize>,
 }
+
+macula_proto::opaque_debug!(UserEntry);
 
 #[derive(Clone, Default)]
 struct Section {

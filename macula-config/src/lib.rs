@@ -35,6 +35,8 @@
 //! - `otel`: accepts `log.traces`.
 //! - `port-mapping`: accepts `node.port_mapping`.
 
+#![warn(missing_debug_implementations)]
+
 pub mod check;
 mod config;
 mod constraint;

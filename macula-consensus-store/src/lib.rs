@@ -11,6 +11,8 @@
 //!
 //! This crate must not know what the stored bytes mean. `macula-consensus` re-exports its types.
 
+#![warn(missing_debug_implementations)]
+
 mod catch_panic;
 mod clock;
 mod file;

@@ -18,6 +18,8 @@
 //!
 //! This crate must not know about sockets, pub/sub, calls or shared state.
 
+#![warn(missing_debug_implementations)]
+
 #[cfg(feature = "testing")]
 pub mod checker;
 #[cfg(feature = "testing")]

@@ -55,6 +55,8 @@ pub struct Announcer<D, R: Records> {
     failures: Counter,
 }
 
+macula_proto::opaque_debug!(Announcer<D, R: Records>);
+
 struct Table<R: Records> {
     records: R,
     /// The state and lock of each record that may exist in the directory.

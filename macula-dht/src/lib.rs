@@ -58,6 +58,8 @@
 //! This crate must not interpret keys or values, or track membership. The caller derives the keys and reports
 //! members that join or die.
 
+#![warn(missing_debug_implementations)]
+
 mod announcer;
 #[cfg(feature = "testing")]
 pub mod conformance;

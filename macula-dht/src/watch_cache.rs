@@ -27,6 +27,8 @@ pub struct WatchCache<N, T> {
     pressure: Mutex<Pressure>,
 }
 
+macula_proto::opaque_debug!(WatchCache<N, T>);
+
 /// Statistics on recent evictions from a full cache.
 #[derive(Default)]
 struct Pressure {
@@ -44,6 +46,8 @@ pub struct Cached<T> {
     /// Whether the value was [touched](Self::touch) since `used` was updated.
     is_touched: AtomicBool,
 }
+
+macula_proto::opaque_debug!(Cached<T>);
 
 impl<N: Clone + Eq + Hash, T> WatchCache<N, T> {
     /// Creates an empty cache with capacity `entries_max`, or 1 if that is zero.

@@ -13,10 +13,15 @@ mod log;
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use futures_core::Stream;
 use macula_membership::EventError;
+use macula_proto::erase::{FutureSlot, boxed};
 use macula_proto::{Severity, UnixMillis};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -119,6 +124,8 @@ pub struct NodeEvent {
 }
 
 /// A receiver of a node's recent and future events. A slow receiver gets [`EventError::Lagged`].
+///
+/// As a [`Stream`], it ends in place of [`EventError::Closed`].
 #[derive(Debug)]
 pub struct NodeEvents {
     feed: EventLog,
@@ -127,34 +134,27 @@ pub struct NodeEvents {
     /// The sequence number of the first event that has not been fetched.
     position: u64,
     buffered: VecDeque<Arc<NodeEvent>>,
+    /// Completes when there may be something to receive.
+    waiting: FutureSlot<()>,
 }
 
 impl NodeEvents {
     fn of(feed: EventLog, closed: CancellationToken) -> Self {
         let latest = feed.latest();
         let (history, position) = feed.since(0);
-        Self { feed, latest, closed, position, buffered: history.into() }
+        Self { feed, latest, closed, position, buffered: history.into(), waiting: FutureSlot::empty() }
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the next event.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no event is lost.
     ///
     /// # Errors
     /// [`EventError::Lagged`] if events were lost, in which case more may follow. [`EventError::Closed`] once
     /// the node has stopped and all events were received.
     pub async fn recv(&mut self) -> Result<Arc<NodeEvent>, EventError> {
-        loop {
-            if let Some(event) = self.try_recv()? {
-                return Ok(event);
-            }
-            if self.closed.is_cancelled() {
-                return self.try_recv()?.ok_or(EventError::Closed);
-            }
-            tokio::select! {
-                () = self.closed.cancelled() => {}
-                // This cannot fail, because `self.feed` owns the sender.
-                _ = self.latest.changed() => {}
-            }
-        }
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await.unwrap_or(Err(EventError::Closed))
     }
 
     /// Returns the next event without waiting, if there is one.
@@ -172,5 +172,27 @@ impl NodeEvents {
             }
         }
         Ok(self.buffered.pop_front())
+    }
+}
+
+impl Stream for NodeEvents {
+    type Item = Result<Arc<NodeEvent>, EventError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            this.latest.mark_unchanged();
+            let is_closed = this.closed.is_cancelled();
+            let received = this.try_recv().transpose();
+            if received.is_some() || is_closed {
+                return Poll::Ready(received);
+            }
+            ready!(this.waiting.poll(cx, || {
+                let closed = this.closed.clone();
+                let mut latest = this.latest.clone();
+                // `changed` cannot fail, because `this.feed` owns the sender.
+                boxed(async move { _ = closed.run_until_cancelled(latest.changed()).await })
+            }));
+        }
     }
 }

@@ -40,6 +40,8 @@
 //! assert!(finding.advice.is_some());
 //! ```
 
+#![warn(missing_debug_implementations)]
+
 pub mod checkup;
 pub mod events;
 mod finding;

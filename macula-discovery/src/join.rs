@@ -67,6 +67,8 @@ pub struct Joiner<M> {
     shared: Arc<Shared<M>>,
 }
 
+macula_proto::opaque_debug!(Joiner<M>);
+
 struct Shared<M> {
     mesh: M,
     clock: Arc<dyn Clock>,

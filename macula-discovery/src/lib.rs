@@ -50,6 +50,8 @@
 //! - `port-mapping`: `PortMapper`, which asks the local router to forward a port by PCP, NAT-PMP or UPnP.
 //! - `testing`: fuzzing entry points and, with `dns`, a mock DNS server.
 
+#![warn(missing_debug_implementations)]
+
 mod advertised;
 mod deprecated;
 mod dial;

@@ -103,6 +103,8 @@ pub struct MulticastDiscovery<N> {
     rng_seed: u64,
 }
 
+macula_proto::opaque_debug!(MulticastDiscovery<N>);
+
 impl<N: LocalNode> MulticastDiscovery<N> {
     /// Creates the task, which publishes its results in `sources`. `rng_seed` initializes the beacon jitter.
     pub fn new(

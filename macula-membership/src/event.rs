@@ -1,6 +1,12 @@
 //! Membership events, and the queue on which a subscriber receives them.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+use macula_proto::erase::{FutureSlot, boxed};
 use tokio::sync::broadcast;
+use tokio_util::sync::CancellationToken;
 
 use crate::Member;
 
@@ -37,8 +43,15 @@ impl Event {
 }
 
 /// A bounded queue of membership events. A slow subscriber loses events and receives [`EventError::Lagged`].
+///
+/// As a [`Stream`], it ends in place of [`EventError::Closed`].
 #[derive(Debug)]
-pub struct EventReceiver(broadcast::Receiver<Event>);
+pub struct EventReceiver {
+    events: broadcast::Receiver<Event>,
+    closed: CancellationToken,
+    /// Completes when there may be something to receive.
+    waiting: FutureSlot<()>,
+}
 
 /// An error receiving a membership event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -56,20 +69,32 @@ pub enum EventError {
 /// Lets implementations of [`Membership`](crate::Membership) create a receiver.
 impl From<broadcast::Receiver<Event>> for EventReceiver {
     fn from(receiver: broadcast::Receiver<Event>) -> Self {
-        Self(receiver)
+        Self { events: receiver, closed: CancellationToken::new(), waiting: FutureSlot::empty() }
     }
 }
 
 impl EventReceiver {
-    /// Waits for the next event. Cancel-safe.
+    /// Makes the receiver end once `closed` is cancelled and the queue is empty, even if the membership still exists.
+    #[must_use]
+    pub fn until(self, closed: CancellationToken) -> Self {
+        Self { closed, ..Self::from(self.events) }
+    }
+
+    /// Waits for the next event.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no event is lost.
     ///
     /// # Errors
     /// [`EventError`]; after [`EventError::Lagged`] more events may follow.
     pub async fn recv(&mut self) -> Result<Event, EventError> {
-        self.0.recv().await.map_err(|error| match error {
-            broadcast::error::RecvError::Lagged(lost) => EventError::Lagged(lost),
-            broadcast::error::RecvError::Closed => EventError::Closed,
-        })
+        match self.closed.run_until_cancelled(self.events.recv()).await {
+            Some(Ok(event)) => Ok(event),
+            Some(Err(broadcast::error::RecvError::Lagged(lost))) => Err(EventError::Lagged(lost)),
+            Some(Err(broadcast::error::RecvError::Closed)) | None => {
+                self.try_recv()?.ok_or(EventError::Closed)
+            }
+        }
     }
 
     /// Returns the next event if one is queued, without waiting.
@@ -77,11 +102,34 @@ impl EventReceiver {
     /// # Errors
     /// The same as [`recv`](Self::recv).
     pub fn try_recv(&mut self) -> Result<Option<Event>, EventError> {
-        match self.0.try_recv() {
+        let is_closed = self.closed.is_cancelled();
+        match self.events.try_recv() {
             Ok(event) => Ok(Some(event)),
-            Err(broadcast::error::TryRecvError::Empty) => Ok(None),
+            Err(broadcast::error::TryRecvError::Empty) if !is_closed => Ok(None),
             Err(broadcast::error::TryRecvError::Lagged(lost)) => Err(EventError::Lagged(lost)),
-            Err(broadcast::error::TryRecvError::Closed) => Err(EventError::Closed),
+            Err(_) => Err(EventError::Closed),
+        }
+    }
+}
+
+impl Stream for EventReceiver {
+    type Item = Result<Event, EventError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        loop {
+            // The second receiver is created first, so that it sees any event that `try_recv` misses.
+            let mut later = this.events.resubscribe();
+            match this.try_recv() {
+                Ok(None) => {}
+                Err(EventError::Closed) => return Poll::Ready(None),
+                received => return Poll::Ready(received.transpose()),
+            }
+            let closed = &this.closed;
+            ready!(this.waiting.poll(cx, || {
+                let closed = closed.clone();
+                boxed(async move { _ = closed.run_until_cancelled(later.recv()).await })
+            }));
         }
     }
 }

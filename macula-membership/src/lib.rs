@@ -111,6 +111,8 @@
 //!
 //! This crate must not know about directory keys, topics or procedures.
 
+#![warn(missing_debug_implementations)]
+
 mod accusation;
 mod admission;
 #[cfg(test)]

@@ -49,6 +49,8 @@ pub struct MachineParts {
     pub seed: u64,
 }
 
+macula_proto::opaque_debug!(MachineParts);
+
 /// A sans-IO implementation of SWIM with Lifeguard.
 ///
 /// Report network events through the `on_*` methods, and call [`on_timeout`](Self::on_timeout) when
@@ -87,6 +89,8 @@ pub struct Machine {
     gossip_at: Timestamp,
     pub(crate) recontact_at: Timestamp,
 }
+
+macula_proto::opaque_debug!(Machine);
 
 impl Machine {
     /// Creates a state machine whose member list contains only this node.

@@ -3,9 +3,12 @@
 //! A name is gossiped as a reserved tag, which is removed before members are shown to the application.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use arc_swap::ArcSwapOption;
+use futures_core::Stream;
 use macula_proto::NodeId;
 use parking_lot::Mutex;
 
@@ -133,7 +136,7 @@ impl Names {
 }
 
 /// A bounded queue of membership [events](Event) whose members have no reserved tags. A receiver that
-/// falls behind gets [`EventError::Lagged`].
+/// falls behind gets [`EventError::Lagged`]. As a [`Stream`], it ends in place of [`EventError::Closed`].
 #[derive(Debug)]
 pub struct EventReceiver {
     events: crate::EventReceiver,
@@ -147,7 +150,10 @@ impl EventReceiver {
         Self { events, name: None }
     }
 
-    /// Waits for the next event. Cancel-safe.
+    /// Waits for the next event.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no event is lost.
     ///
     /// # Errors
     /// [`EventError::Lagged`] if events were lost; more may follow. [`EventError::Closed`] if the node is
@@ -181,6 +187,14 @@ impl EventReceiver {
             Event::Left(member) => Event::Left(without_reserved_tags(member)),
             Event::Updated(member) => Event::Updated(without_reserved_tags(member)),
         }
+    }
+}
+
+impl Stream for EventReceiver {
+    type Item = Result<Event, EventError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.events).poll_next(cx).map_ok(|event| self.without_reserved_tags(event))
     }
 }
 

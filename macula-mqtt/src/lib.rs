@@ -5,6 +5,8 @@
 //! The `mqtt5-protocol` crate serves only as an independent codec in tests, because it accepts invalid
 //! packets, rejects MQTT 3.1 and bridges, and reorders properties.
 
+#![warn(missing_debug_implementations)]
+
 pub mod codec;
 mod qos;
 pub mod topics;

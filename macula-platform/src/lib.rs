@@ -5,6 +5,8 @@
 //!
 //! Both persist their data with the help of [`storage`]. A program that needs only one can depend on it directly.
 
+#![warn(missing_debug_implementations)]
+
 #[cfg(feature = "testing")]
 pub mod decoders;
 #[doc(hidden)]

@@ -2,7 +2,8 @@
 
 use std::ops::Deref;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
 
 /// A future whose type depends only on its output.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -15,14 +16,44 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a
     Box::pin(future)
 }
 
+/// A future that its owner keeps between polls, to implement `Stream` or to survive the cancellation of a caller.
+// The mutex is never locked. It makes the slot `Sync` and unwind safe, so that the owner keeps those traits.
+pub struct FutureSlot<T>(Mutex<Option<BoxFuture<'static, T>>>);
+
+impl<T> FutureSlot<T> {
+    /// Creates an empty slot.
+    pub const fn empty() -> Self {
+        Self(Mutex::new(None))
+    }
+
+    /// Polls the future, which `start` creates if the slot is empty. The slot is empty again once it has completed.
+    pub fn poll(&mut self, cx: &mut Context<'_>, start: impl FnOnce() -> BoxFuture<'static, T>) -> Poll<T> {
+        let slot = self.0.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let output = ready!(slot.get_or_insert_with(start).as_mut().poll(cx));
+        *slot = None;
+        Poll::Ready(output)
+    }
+
+    /// Drops the future, if there is one.
+    pub fn clear(&mut self) {
+        *self = Self::empty();
+    }
+}
+
+crate::opaque_debug!(FutureSlot<T>);
+
 /// An [`Arc`] that is known to be `Send` and `Sync` without inspecting `T`.
 ///
 /// For each future that holds an `Arc<T>`, the compiler visits every type that is reachable from `T` to prove these
 /// traits. A trait object ends that search, at the cost of one indirect call per access.
 pub struct Opaque<T>(Arc<dyn Holds<T>>);
 
+crate::opaque_debug!(Opaque<T>);
+
 /// A reference to the value of an [`Opaque`] that does not keep it alive.
 pub struct WeakOpaque<T>(Weak<dyn Holds<T>>);
+
+crate::opaque_debug!(WeakOpaque<T>);
 
 trait Holds<T>: Send + Sync {
     fn get(&self) -> &T;

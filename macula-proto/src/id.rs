@@ -76,6 +76,9 @@ macro_rules! id {
             }
         }
 
+        #[cfg(feature = "serde")]
+        crate::serde_as_text!($name);
+
         impl FromStr for $name {
             type Err = IdError;
 

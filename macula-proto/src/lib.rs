@@ -26,10 +26,13 @@
 //!
 //! This crate must not depend on sockets, tasks or any particular policy.
 
+#![warn(missing_debug_implementations)]
+
 mod backoff;
 mod causes;
 mod clock;
 mod contact;
+mod debug;
 #[doc(hidden)]
 pub mod erase;
 mod event;
@@ -54,6 +57,7 @@ mod small_map;
 #[doc(hidden)]
 pub mod sort;
 pub mod spelling;
+mod text_form;
 mod timers;
 mod varint;
 mod version;

@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Deref;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -107,6 +108,18 @@ impl FromStr for Name {
             return Err(NameError::Segments { name: name.into(), segments });
         }
         Ok(Self(name.into()))
+    }
+}
+
+crate::try_from_text!(Name);
+#[cfg(feature = "serde")]
+crate::serde_as_text!(Name);
+
+impl Deref for Name {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
     }
 }
 

@@ -84,6 +84,10 @@ impl FromStr for Realm {
     }
 }
 
+crate::try_from_text!(Realm);
+#[cfg(feature = "serde")]
+crate::serde_as_text!(Realm);
+
 impl fmt::Display for Realm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

@@ -10,7 +10,6 @@ use macula_dht::{Announcer, Directory};
 use macula_proto::limits::{PAYLOAD_BYTES_MAX, is_long_name};
 use macula_proto::{Access, Action, Clock, Events, Forbidden, Gate, Liveness, Name, NodeId, Realm};
 use macula_transport::Transport;
-use tokio_util::task::TaskTracker;
 
 use crate::deliver::audience::{Audience, Delivery};
 use crate::deliver::coverage::{Coverage, TopicCheck};
@@ -26,6 +25,7 @@ use crate::scope::Scope;
 use crate::sealed::Sealed;
 use crate::send::link::LinkLimits;
 use crate::send::plan::Plan;
+use crate::tasks::BackgroundTasks;
 use crate::{Outbox, Pattern, Payload, PublishError};
 
 pub(crate) struct Core<T: Transport, D: Directory> {
@@ -46,7 +46,7 @@ pub(crate) struct Core<T: Transport, D: Directory> {
     pub(crate) announcer: Arc<Announcer<D, Sealed<Interests>>>,
     pub(crate) routes: Routes<D>,
     pub(crate) dedup: Arc<Deduplicator>,
-    pub(crate) tasks: TaskTracker,
+    pub(crate) tasks: BackgroundTasks,
     /// Store for retained values. If unset, they are stored in the directory.
     pub(crate) shared: OnceLock<Shared>,
     pub(crate) outbox: OnceLock<Box<dyn Outbox>>,
@@ -84,7 +84,7 @@ impl<T: Transport, D: Directory> Core<T, D> {
             routes: Routes::new(directory.clone(), liveness, gate.clone(), me, routes_max, limits, resent),
             directory,
             dedup: Arc::default(),
-            tasks: TaskTracker::new(),
+            tasks: BackgroundTasks::default(),
             shared: OnceLock::new(),
             outbox: OnceLock::new(),
             transport,

@@ -25,6 +25,8 @@
 //! 4. Use [`PubSub::subscribe`] and [`PubSub::publish`].
 //! 5. If the directory restarts, call [`PubSub::replay`].
 //!
+//! `examples/pubsub_alone.rs` does this over QUIC. [`PubSub::on_lane_pause`] is an optional optimisation.
+//!
 //! # At-least-once delivery
 //! [`PubSub::publish_acknowledged`] waits until each known subscribing node reports the outcome, and
 //! retransmits on every new connection in the meantime. A message counts as *taken* once the application has
@@ -104,6 +106,8 @@
 //!
 //! This crate must not depend on SWIM or on the internals of Kademlia.
 
+#![warn(missing_debug_implementations)]
+
 mod bus;
 #[cfg(feature = "testing")]
 pub mod conformance;
@@ -129,6 +133,7 @@ mod scope;
 mod sealed;
 mod send;
 mod sizes;
+mod tasks;
 mod topic;
 
 pub use bus::Bus;

@@ -69,8 +69,7 @@ type CopyObserver = Box<dyn Fn(LiveCopy<'_>) + Send + Sync>;
 /// The pub/sub service of one node. Cheap to clone; clones share their state.
 ///
 /// The owner must:
-/// - pass it every pub/sub frame with [`on_lane_frame_with`](Self::on_lane_frame_with), and call
-///   [`on_lane_pause`](Self::on_lane_pause) when no further frame is ready;
+/// - pass it every pub/sub frame with [`on_lane_frame_with`](Self::on_lane_frame_with);
 /// - call [`run`](Self::run) in one task;
 /// - call [`replay`](Self::replay) after the directory restarts.
 pub struct PubSub<T: Transport, D: Directory> {
@@ -270,6 +269,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     /// this in a single task, which may be restarted if it dies.
     pub async fn run(&self, stop: CancellationToken) {
         let inner = &self.inner;
+        inner.core.tasks.use_current_runtime();
         let maintain_scope = async {
             inner.scope_announcer.get()?.maintain().await;
             Some(())
@@ -294,14 +294,19 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
                 announcer.withdraw_all().await?;
             }
             let withdrawn = inner.core.announcer.withdraw_all().await;
-            inner.core.tasks.close();
-            inner.core.tasks.wait().await;
+            inner.core.tasks.join().await;
             withdrawn
         };
         if !matches!(tokio::time::timeout(inner.core.config.shutdown_timeout, farewell).await, Ok(Ok(()))) {
             tracing::debug!("could not withdraw all subscriptions; the remaining ones will expire");
         }
         inner.uplink.stop.cancel();
+    }
+
+    /// Ends all subscriptions and refuses further messages, without notifying other nodes. Use it if [`run`](Self::run)
+    /// was aborted for good.
+    pub fn close(&self) {
+        self.inner.core.local.close();
     }
 
     /// Announces all subscriptions and retained values again, after the directory has restarted.

@@ -51,7 +51,8 @@ pub struct RpcConfig {
     pub penalty_max: Duration,
     /// Seed for random provider selection. Use a different seed on each node.
     pub seed: u64,
-    /// The runtime that runs handlers. Default `None`, which uses the runtime that receives the call.
+    /// The runtime that runs handlers. Default `None`, which uses the runtime that receives the call. If
+    /// this runtime ends, later handlers run on a spare thread.
     pub handlers_on: Option<Handle>,
 }
 

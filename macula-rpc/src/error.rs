@@ -119,6 +119,10 @@ pub enum CallError {
         /// The failed attempts, in order.
         causes: Vec<Attempt>,
     },
+
+    /// The value that was given to [`CallRequest::payload`](crate::CallRequest::payload) could not be encoded.
+    #[error("the request's payload could not be encoded: {0}")]
+    Encoding(String),
 }
 
 impl CallError {
@@ -129,6 +133,7 @@ impl CallError {
             | Self::Forbidden { .. }
             | Self::PayloadTooLarge { .. }
             | Self::Headers(_)
+            | Self::Encoding(_)
             | Self::Directory { .. } => false,
             Self::Handler(_) | Self::HandlerPanic { .. } | Self::ReplyTooLarge { .. } | Self::Lost { .. } => {
                 true
@@ -149,6 +154,7 @@ impl CallError {
             Self::UnknownProcedure { .. } => "unknown_procedure",
             Self::Forbidden { .. } => "forbidden",
             Self::PayloadTooLarge { .. } | Self::Headers(_) => "too_large",
+            Self::Encoding(_) => "encoding",
             Self::Cancelled { .. } => "cancelled",
             Self::Handler(_) => "handler_error",
             Self::HandlerPanic { .. } => "handler_panic",
@@ -214,7 +220,8 @@ impl Cause {
 
 /// An error returned by a handler. The caller receives the code and the text, which is truncated to 4 KiB.
 ///
-/// Any error converts into a `HandlerError`, so handlers can use `?`. Because of this blanket conversion, the
+/// Handlers can use `?` on anything that converts into `Box<dyn Error>`: all errors, strings and `anyhow::Error`.
+/// `Box<dyn Error + Send + Sync>` does not, and needs [`other`](Self::other). Because of this blanket conversion, the
 /// type cannot implement [`Error`] itself.
 ///
 /// ```
@@ -244,6 +251,11 @@ impl HandlerError {
         Self { text: text.into(), code: None, stopped: false }
     }
 
+    /// Creates an error from anything that can be displayed, for use with `map_err`.
+    pub fn other(error: impl fmt::Display) -> Self {
+        Self::new(error.to_string())
+    }
+
     /// Creates an error for a handler that has lost its backend, such as a process that it forwards calls to.
     /// The caller receives [`CallError::Cancelled`] instead of a handler failure.
     pub fn stopped() -> Self {
@@ -267,9 +279,10 @@ impl fmt::Display for HandlerError {
     }
 }
 
-impl<E: Error> From<E> for HandlerError {
+impl<'a, E: Into<Box<dyn Error + 'a>>> From<E> for HandlerError {
     fn from(error: E) -> Self {
-        Self::new(error.to_string())
+        let error: Box<dyn Error + 'a> = error.into();
+        Self::other(error)
     }
 }
 

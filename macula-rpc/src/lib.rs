@@ -99,6 +99,8 @@
 //!
 //! This crate must not depend on SWIM, Kademlia's internals, topics, sockets or QUIC.
 
+#![warn(missing_debug_implementations)]
+
 mod client;
 mod config;
 #[cfg(any(test, feature = "testing"))]
@@ -125,7 +127,7 @@ mod server;
 mod suspects_test;
 
 pub use client::caller::Caller;
-pub use client::request::{Caching, CallRequest, Headers, Reply};
+pub use client::request::{Caching, CallRequest, Headers, IntoRequestPayload, Reply};
 pub use client::strategy::{Candidate, Strategy};
 pub use client::stream::{PartError, PartSender, ResultStream};
 pub use config::RpcConfig;

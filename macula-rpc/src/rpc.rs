@@ -184,6 +184,12 @@ impl<T: Transport, D: Directory> Rpc<T, D> {
         self.inner.host.idle().await;
     }
 
+    /// Refuses new registrations and incoming calls, and cancels the local calls that are still running.
+    pub fn close(&self) {
+        self.inner.host.registry.close();
+        self.inner.host.closed.cancel();
+    }
+
     /// Returns this node's registrations, sorted by realm and name.
     pub fn registrations(&self) -> Vec<RegistrationInfo> {
         self.inner.host.registry.snapshot()

@@ -10,7 +10,11 @@
 //! how each type of object resolves concurrent updates. The replication logic is a state machine without I/O,
 //! which the `service`, `outbound`, `persistence` and `store` modules connect to the network and the disk.
 //!
+//! `examples/state_alone.rs` uses the crate on its own.
+//!
 //! This crate must not know about sockets, pub/sub, calls or Raft.
+
+#![warn(missing_debug_implementations)]
 
 mod access;
 mod actor;

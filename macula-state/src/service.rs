@@ -130,6 +130,8 @@ pub struct StateEnvironment<T> {
     pub seed: u64,
 }
 
+macula_proto::opaque_debug!(StateEnvironment<T>);
+
 /// Limits of shared state.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -153,6 +155,8 @@ impl Default for StateConfig {
 pub struct SharedState<T: Transport> {
     pub(super) inner: Arc<Inner<T>>,
 }
+
+macula_proto::opaque_debug!(SharedState<T: Transport>);
 
 impl<T: Transport> Clone for SharedState<T> {
     fn clone(&self) -> Self {
@@ -538,6 +542,8 @@ pub struct SharedObject<T: Transport> {
     /// The cached permission to modify the object.
     permit: Permit,
 }
+
+macula_proto::opaque_debug!(SharedObject<T: Transport>);
 
 impl<T: Transport> Clone for SharedObject<T> {
     fn clone(&self) -> Self {

@@ -7,6 +7,8 @@
 //! Batching is not shared because the needs differ: Raft syncs every record of its journal, shared state
 //! coalesces by object and may defer a sync, and the gateway orders by session.
 
+#![warn(missing_debug_implementations)]
+
 mod backend;
 mod compactor;
 mod database;

@@ -36,7 +36,11 @@
 //! 4. Use [`Durable::subscribe`], and pass every published message to [`Durable::record`].
 //! 5. For queue groups, use [`Durable::store_for_groups`] and run [`Durable::redeliver`].
 //!
+//! `examples/stream_alone.rs` does this over QUIC.
+//!
 //! This crate must not depend on SWIM, the directory or Raft.
+
+#![warn(missing_debug_implementations)]
 
 mod access;
 mod attached;

@@ -58,6 +58,8 @@ pub struct Environment {
     pub liveness: Arc<dyn Liveness>,
 }
 
+macula_proto::opaque_debug!(Environment);
+
 type PredecessorLookup = Box<dyn Fn(&NodeId) -> Option<NodeId> + Send + Sync>;
 
 /// Transport-independent state of the service.
@@ -912,6 +914,11 @@ impl<T: Transport> Durable<T> {
     pub async fn close(&self) {
         self.shared.store.close(self.shared.clock.unix()).await;
         self.shared.report_unforwarded();
+    }
+
+    /// Like [`close`](Self::close), but does not sync the log. Use it if the service's runtime has ended.
+    pub fn abort(&self) {
+        self.shared.store.abort();
     }
 
     /// Returns the service's metrics.

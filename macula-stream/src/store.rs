@@ -254,6 +254,11 @@ impl Store {
         if let Err(error) = closed.await {
             tracing::warn!(%error, "could not save the last durable messages and acknowledgements");
         }
+        self.abort();
+    }
+
+    /// Refuses further work and wakes all waiters, without writing anything.
+    pub(crate) fn abort(&self) {
         self.is_closed.store(true, Relaxed);
         self.progress.notify_waiters();
         self.signals.lock().values().for_each(|signal| signal.notify_one());

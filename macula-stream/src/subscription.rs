@@ -43,6 +43,8 @@ pub struct DurableSubscription {
     acknowledgements: Arc<Acknowledgements>,
     is_ack_explicit: bool,
     reading: Option<PendingRead>,
+    /// The front of the queue when `reading` began.
+    cursor_of_read: Option<Offset>,
     has_stream_ended: bool,
 }
 
@@ -124,6 +126,7 @@ impl DurableSubscription {
             name: options.name,
             is_ack_explicit: options.is_ack_explicit,
             reading: None,
+            cursor_of_read: None,
             has_stream_ended: false,
             more_patterns: options.more_patterns,
             rights: ReadRights::default(),
@@ -141,16 +144,26 @@ impl DurableSubscription {
         }
     }
 
-    /// Waits for the next message or gap. Cancel-safe.
+    /// Waits for the next message or gap.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no message is lost.
     ///
     /// # Errors
     /// Fails if the subscription was [deleted](DurableError::NotFound), was [taken over](DurableError::TakenOver)
     /// or is now [forbidden](DurableError::Forbidden) for all its topics, if the disk cannot be read, or if the node has
     /// shut down.
     pub async fn recv(&mut self) -> Result<Delivery, DurableError> {
-        // An abandoned read may have found entries that a limit has dropped since.
-        self.reading = None;
+        // An abandoned read may have found entries that a limit has dropped since. Otherwise it is resumed, because
+        // the caller may never wait for as long as the disk takes.
+        if self.reading.is_some() && self.cursor() != self.cursor_of_read {
+            self.reading = None;
+        }
         poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    fn cursor(&self) -> Option<Offset> {
+        self.shared.store.ledger().reader(self.acknowledgements.reader).map(|reader| reader.progress.cursor)
     }
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, DurableError>> {
@@ -159,6 +172,9 @@ impl DurableSubscription {
             if let Some(delivery) = self.next_ready() {
                 self.shared.store.ledger().set_delivered(self.acknowledgements.reader, self.ordinal);
                 return Poll::Ready(Ok(delivery));
+            }
+            if self.reading.is_none() {
+                self.cursor_of_read = self.cursor();
             }
             let reading = self.reading.get_or_insert_with(|| {
                 let queue = self.acknowledgements.clone();

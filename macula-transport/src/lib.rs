@@ -64,6 +64,8 @@
 //!
 //! This crate must not depend on topics, SWIM or procedures. It treats a frame as a kind and opaque bytes.
 
+#![warn(missing_debug_implementations)]
+
 mod address_book;
 mod any;
 mod authority;
@@ -90,6 +92,8 @@ mod metrics;
 mod quic;
 mod race;
 mod realm_key;
+#[doc(hidden)]
+pub mod runtime;
 mod shared_task;
 mod signer;
 pub mod sys;

@@ -150,6 +150,8 @@ pub struct CertificateSettings {
     pub passphrase: Option<Result<String, MeshError>>,
 }
 
+macula_proto::opaque_debug!(CertificateSettings);
+
 /// The components of a node that a [`CertificateManager`] uses.
 pub struct NodeParts {
     /// The transport that presents the node's certificate and receives certificate requests.
@@ -167,6 +169,8 @@ pub struct NodeParts {
     /// The destination of events such as `node_certified`.
     pub events: Events,
 }
+
+macula_proto::opaque_debug!(NodeParts);
 
 /// Manages a node's certificate and, if the node holds its key, the mesh's authority.
 ///
@@ -194,6 +198,8 @@ pub struct CertificateManager {
     metrics: MeshMetrics,
     last_save: SaveStatus,
 }
+
+macula_proto::opaque_debug!(CertificateManager);
 
 /// The state last written to disk, used to skip redundant writes.
 #[derive(Default, PartialEq, Eq)]

@@ -9,9 +9,12 @@ mod history;
 mod leader_calls;
 mod lease;
 mod metrics;
+mod pull;
 mod queue;
+mod tail;
 mod voting;
 
+use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
@@ -31,6 +34,7 @@ pub use macula_platform::{
 };
 pub use macula_platform::{CoordinationError, HistoryPage, LeaseTarget, LogPage};
 use macula_proto::Realm;
+use macula_transport::runtime::anywhere;
 
 use crate::node::wiring::capture::Target;
 use crate::payload::{CodecError, IntoEntry};
@@ -39,6 +43,7 @@ pub use election::{Election, ElectionChanges};
 pub use history::HistoryQuery;
 pub use lease::DelegatedLease;
 pub use queue::Consumer;
+pub use tail::{LogStream, LogTail};
 
 #[cfg(feature = "testing")]
 impl Node {
@@ -255,6 +260,10 @@ pub struct Lock {
 impl Lock {
     /// Waits at most `timeout` for the lock, and holds it exclusively.
     ///
+    /// # Cancel safety
+    /// Dropping the future withdraws the request, which loses its place in the queue. In a `select!` loop, create the
+    /// future outside the loop.
+    ///
     /// # Errors
     /// [`CoordinationError::Timeout`] if the lock was not granted in time; the request is withdrawn. Another
     /// [`Error::Coordination`] if the group does not respond.
@@ -314,6 +323,18 @@ impl Lock {
 /// guard.release().await
 /// # }
 /// ```
+///
+/// A guard that is not bound to a variable would release the lock at once, so the compiler warns:
+///
+/// ```compile_fail
+/// #![deny(unused_must_use)]
+/// async fn example(lock: macula::Lock) -> Result<(), macula::Error> {
+///     lock.acquire(std::time::Duration::from_secs(5)).await?;
+///     Ok(())
+/// }
+/// # fn main() {}
+/// ```
+#[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
     node: Node,
     /// `None` once released. `ManuallyDrop` keeps the drop glue, which includes all of the release logic,
@@ -341,17 +362,22 @@ impl LockGuard {
         self.held().valid_for()
     }
 
-    /// Waits until the lock is lost, because this node's session ended or its lease expired.
+    /// Waits until the lock is lost, because this node stopped, its session ended or its lease expired.
     ///
     /// If only the lease expired, [`is_held`](Self::is_held) may become true again once the group responds.
     /// The lock had no other holder in between.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
     pub async fn lost(&self) {
         self.losing().await;
     }
 
     /// Boxes the future so that it is compiled in this crate. See [`Answer`].
     fn losing(&self) -> BoxFuture<'_, ()> {
-        self.held().lost()
+        Box::pin(
+            async move { _ = self.node.inner.closed.run_until_cancelled(anywhere(self.held().lost())).await },
+        )
     }
 
     /// Releases the lock, and returns once the group has recorded that.
@@ -498,7 +524,7 @@ impl Log {
     /// Returns a stream of the existing entries from offset `from`, followed by new ones as they are
     /// appended.
     pub fn tail(&self, from: LogOffset) -> LogTail {
-        LogTail { log: self.clone(), inner: None, position: from }
+        LogTail::new(self.node.clone(), self.inner.clone(), from)
     }
 
     /// Returns the log's offsets, size and retention; `None` if the log does not exist.
@@ -536,40 +562,21 @@ impl Log {
     }
 }
 
-/// A stream of log entries, returned by [`Log::tail`].
-pub struct LogTail {
-    log: Log,
-    /// `None` initially and after a cancelled call. The next call then restarts from `position`.
-    inner: Option<node::LogTail>,
-    position: LogOffset,
+impl fmt::Debug for Lock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Lock({})", self.inner.name())
+    }
 }
 
-impl LogTail {
-    /// Returns the offset of the next entry. Save it to resume after a crash.
-    pub const fn position(&self) -> LogOffset {
-        self.position
+impl fmt::Debug for LockGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "LockGuard({})", self.token())
     }
+}
 
-    /// Waits for the next entry. Entries that retention has removed are skipped, which shows as a gap in the
-    /// offsets.
-    ///
-    /// # Errors
-    /// [`CoordinationError::LogRewound`] if entries that this tail has returned are gone, after a recovery or
-    /// because the log was replaced; the next call resumes at the first offset that may differ. Another
-    /// [`Error::Coordination`] if the group does not respond for 10 s; the tail keeps its position.
-    pub async fn next(&mut self) -> Result<LogEntry, Error> {
-        let (inner, entry) = self.upcoming().await?;
-        self.position = inner.position();
-        self.inner = Some(inner);
-        Ok(entry?)
-    }
-
-    fn upcoming(&mut self) -> Answer<(node::LogTail, Result<LogEntry, CoordinationError>)> {
-        let mut inner = self.inner.take().unwrap_or_else(|| self.log.inner.tail(self.position));
-        self.log.node.on_node(async move {
-            let entry = inner.next_entry().await;
-            Ok((inner, entry))
-        })
+impl fmt::Debug for Log {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Log({} in {})", self.target.log, self.target.realm)
     }
 }
 

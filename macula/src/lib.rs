@@ -106,6 +106,8 @@
 //!
 //! This crate must not depend on HTML, HTTP or terminals.
 
+#![warn(missing_debug_implementations)]
+
 pub mod admin;
 pub mod authorization;
 #[cfg(feature = "backup")]

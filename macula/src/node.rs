@@ -74,8 +74,11 @@ use options::StartOptions;
 /// A running node of a mesh.
 ///
 /// Clones are cheap and refer to the same node. If the last clone is dropped without
-/// [`shutdown`](Self::shutdown), the node stops without notifying the other members. The node runs on its own
-/// thread, and procedure handlers run on the tokio runtime that started it.
+/// [`shutdown`](Self::shutdown), the node stops without leaving the mesh, so the other members consider it failed.
+/// The handles of elections, locks, logs and shared state count as clones. All other handles end with the node.
+///
+/// The node runs on its own thread, and any executor can await its methods. Procedure handlers run on the tokio runtime
+/// that started it, or on a spare thread once that runtime has ended.
 ///
 /// | task | methods |
 /// |---|---|
@@ -155,9 +158,9 @@ pub(crate) struct Inner {
     pub(crate) started: StartTime,
     pub(crate) usage: Arc<crate::usage::UsageMeter>,
     pub(crate) runtime: Handle,
-    /// Cancelled once the node has shut down or its last handle was dropped.
+    /// Cancelled once the node has stopped, and has released its port and data directory.
     pub(crate) closed: CancellationToken,
-    /// Cancelled when the last handle is dropped, which ends the node's thread.
+    /// Cancelled when the last handle is dropped, which stops the node.
     pub(crate) dropped: CancellationToken,
     pub(crate) shutdown: tokio::sync::Mutex<()>,
     pub(crate) departure: undelivered::Departure,
@@ -227,7 +230,8 @@ impl Node {
         self.inner.runtime.spawn(boxed(async move { shutdown::shutdown(&node).await }))
     }
 
-    /// Returns a token that is cancelled once the node has shut down, or its last clone was dropped.
+    /// Returns a token that is cancelled once the node has stopped, after a shutdown or the drop of its last clone. By
+    /// then, all its handles have ended, and a new node can use its port and data directory.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) {
@@ -247,7 +251,8 @@ impl Operator<'_> {
     /// Returns whether [`shutdown`](Node::shutdown) has started. Early in a shutdown, the node hands its
     /// elections and locks to other nodes.
     pub fn is_shutting_down(self) -> bool {
-        self.node.inner.closed.is_cancelled() || self.node.inner.shutdown.try_lock().is_err()
+        let inner = &self.node.inner;
+        inner.closed.is_cancelled() || inner.dropped.is_cancelled() || inner.shutdown.try_lock().is_err()
     }
 }
 
@@ -359,21 +364,16 @@ impl Node {
     /// [`Error::Closed`] if the node is shut down.
     pub async fn joined(&self) -> Result<(), Error> {
         let mut events = self.member_events();
-        let closed = self.closed();
         while self.members().len() < 2 {
-            tokio::select! {
-                () = closed.cancelled() => return Err(Error::Closed),
-                event = events.recv() => {
-                    if matches!(event, Err(EventError::Closed)) {
-                        return Err(Error::Closed);
-                    }
-                }
+            if matches!(events.recv().await, Err(EventError::Closed)) {
+                return Err(Error::Closed);
             }
         }
         Ok(())
     }
 
-    /// Waits until the node has joined a mesh, or returns immediately if it has no peers to join through.
+    /// Waits until the node has joined a mesh, or returns immediately if it has no peers to join through or has
+    /// stopped.
     ///
     /// Until then, the node does not know of remote subscribers or providers. Calls wait for this
     /// automatically, but [`publish`](Self::publish) does not. While no seed responds, this keeps waiting and
@@ -430,7 +430,7 @@ impl Node {
         self.inner.core.names.without_reserved_tags(self.inner.core.membership.members())
     }
 
-    /// Subscribes to changes of the member list, from now on.
+    /// Subscribes to changes of the member list, from now until the node stops.
     ///
     /// ```no_run
     /// # async fn example(node: macula::Node) {
@@ -449,7 +449,7 @@ impl Node {
     /// # }
     /// ```
     pub fn member_events(&self) -> EventReceiver {
-        EventReceiver::of(self.inner.core.membership.subscribe())
+        EventReceiver::of(self.inner.core.membership.subscribe().until(self.closed()))
     }
 }
 

@@ -17,9 +17,11 @@
 #[cfg(feature = "msgpack")]
 mod msgpack;
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 use macula_pubsub::Message;
-use macula_rpc::{Call, HandlerError, Reply};
+use macula_rpc::{Call, HandlerError, IntoRequestPayload, Reply};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,10 +29,10 @@ use serde::de::DeserializeOwned;
 pub use self::msgpack::MsgPack;
 
 /// A value that can be sent: text, bytes, or a value wrapped in [`Json`], [`MsgPack`] or
-/// [`Protobuf`].
+/// [`Protobuf`]. Borrowed text and slices are copied. To avoid that for a large constant, use [`Bytes::from_static`].
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be used as a payload",
-    note = "pass owned text or bytes, or wrap the value in `Json(…)`, `MsgPack(…)` or `Protobuf(…)`"
+    note = "pass text or bytes, or wrap the value in `Json(…)`, `MsgPack(…)` or `Protobuf(…)`"
 )]
 pub trait IntoPayload {
     /// Returns the encoded bytes and their content type, which is empty if unspecified.
@@ -156,9 +158,44 @@ raw_payloads! {
     Vec<u8>, "", Bytes::from;
     Box<[u8]>, "", Bytes::from;
     BytesMut, "", BytesMut::freeze;
-    &'static [u8], "", Bytes::from_static;
+    &Bytes, "", Bytes::clone;
+    &[u8], "", Bytes::copy_from_slice;
+    &Vec<u8>, "", |bytes| Bytes::copy_from_slice(bytes);
     String, "text/plain", Bytes::from;
-    &'static str, "text/plain", |text| Bytes::from_static(text.as_bytes());
+    &str, "text/plain", |text| Bytes::copy_from_slice(text.as_bytes());
+    &String, "text/plain", |text| Bytes::copy_from_slice(text.as_bytes());
+    Cow<'_, str>, "text/plain", |text| text.into_owned().into();
+    (), "", |()| Bytes::new();
+}
+
+impl<const N: usize> IntoPayload for &[u8; N] {
+    fn into_payload(self) -> Result<(Bytes, &'static str), CodecError> {
+        self.as_slice().into_payload()
+    }
+}
+
+impl<const N: usize> IntoPayload for [u8; N] {
+    fn into_payload(self) -> Result<(Bytes, &'static str), CodecError> {
+        self.as_slice().into_payload()
+    }
+}
+
+impl<T: Serialize> IntoRequestPayload for Json<T> {
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+        for_request(self.into_payload())
+    }
+}
+
+impl<T: prost::Message> IntoRequestPayload for Protobuf<T> {
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+        for_request(self.into_payload())
+    }
+}
+
+fn for_request(
+    encoded: Result<(Bytes, &'static str), CodecError>,
+) -> Result<(Bytes, Option<&'static str>), String> {
+    encoded.map(|(bytes, content_type)| (bytes, Some(content_type))).map_err(|error| error.to_string())
 }
 
 /// Bytes with a custom content type.

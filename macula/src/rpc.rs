@@ -9,9 +9,9 @@ use bytes::Bytes;
 use macula_diagnostics::spans;
 use macula_proto::{Key, Name, Realm};
 pub use macula_rpc::{
-    Attempt, Caching, Call, CallError, CallRequest, CallerGone, Cause, Handler, HandlerError, PartError,
-    PartSender, ProviderInfo, RegisterError, RegisterOptions, Registration, RegistrationInfo, Reply,
-    RequestParts, ResultStream, Strategy,
+    Attempt, Caching, Call, CallError, CallRequest, CallerGone, Cause, Handler, HandlerError,
+    IntoRequestPayload, PartError, PartSender, ProviderInfo, RegisterError, RegisterOptions, Registration,
+    RegistrationInfo, Reply, RequestParts, ResultStream, Strategy,
 };
 use macula_rpc::{HandlerFuture, Procedures};
 use macula_transport::AnyTransport;

@@ -81,6 +81,8 @@ pub struct State {
     realm: Realm,
 }
 
+macula_proto::opaque_debug!(State);
+
 impl State {
     /// Opens a last-write-wins register. All kinds of objects are opened as [`open`](Self::open) describes.
     ///
@@ -206,6 +208,8 @@ pub struct Shared {
     inner: node::SharedObject,
     copies: usize,
 }
+
+macula_proto::opaque_debug!(Shared);
 
 impl Shared {
     /// Returns the object's name and kind.

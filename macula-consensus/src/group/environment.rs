@@ -21,3 +21,5 @@ pub struct CoordinationEnvironment<T, S> {
     /// Seed for all randomness. Must differ on every start.
     pub seed: u64,
 }
+
+macula_proto::opaque_debug!(CoordinationEnvironment<T, S>);

@@ -37,6 +37,8 @@ pub struct Coordination<T: Transport, S: LogStore> {
     inner: Arc<Inner<T, S>>,
 }
 
+macula_proto::opaque_debug!(Coordination<T: Transport, S: LogStore>);
+
 struct Inner<T: Transport, S: LogStore> {
     me: NodeId,
     /// Limits concurrent inbound streams. Snapshots have a separate limit, since each can take 256 MiB of

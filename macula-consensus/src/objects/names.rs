@@ -41,6 +41,9 @@ macro_rules! name {
             }
         }
 
+        macula_proto::try_from_text!($name);
+        macula_proto::serde_as_text!($name);
+
         impl Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 self.as_str()

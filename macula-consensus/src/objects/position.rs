@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use macula_proto::wire;
+use serde::{Deserialize, Serialize};
 
 /// The index of a command in a group's replicated log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -14,7 +15,7 @@ pub struct LogIndex(pub u64);
 /// Indices may restart lower after a recovery, but positions in a later epoch always compare greater. The
 /// epoch is the Unix time of the recovery in seconds, so the later of two independent recoveries gets the
 /// larger epoch.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Epoch(pub u64);
 
 /// An error from parsing a log position, which is written as `epoch.index`.
@@ -62,6 +63,8 @@ macro_rules! place {
                 write!(f, "{}({self})", stringify!($name))
             }
         }
+
+        macula_proto::serde_as_text!($name);
 
         impl FromStr for $name {
             type Err = ParsePositionError;
@@ -126,7 +129,7 @@ pub struct RequestId(pub u64);
 pub struct WriterSequence(pub u64);
 
 /// The position of an entry in a log, counting up from 0 without gaps.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct LogOffset(pub u64);
 
 macro_rules! shown_as_numbers {

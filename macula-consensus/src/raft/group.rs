@@ -103,6 +103,8 @@ pub struct Group<S: LogStore> {
     pub(super) ending: CancellationToken,
 }
 
+macula_proto::opaque_debug!(Group<S: LogStore>);
+
 impl<S: LogStore> Clone for Group<S> {
     fn clone(&self) -> Self {
         let Self { id, me, raft, view, log, log_entries, election_state, panicked, ending } = self;

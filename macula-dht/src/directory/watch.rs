@@ -15,6 +15,7 @@ static NOTHING: LazyLock<Arc<Found>> = LazyLock::new(Arc::default);
 /// A lookup result that is kept up to date. Reading the result costs one atomic pointer load. Dropping the
 /// last clone ends the watch.
 #[derive(Debug)]
+#[must_use = "dropping it ends the watch"]
 pub struct Watch {
     shared: Arc<Shared>,
 }

@@ -64,6 +64,8 @@ pub struct TraceService<T: Transport, D: Directory> {
     hidden: Arc<Mutex<BTreeSet<SubscriptionId>>>,
 }
 
+macula_proto::opaque_debug!(TraceService<T: Transport, D: Directory>);
+
 /// An entry and its distance from the traced name. Zero means an exact match.
 struct RankedEntry {
     rank: u32,

@@ -33,6 +33,12 @@ pub struct ConnectRequest<'a> {
     pub password: Option<&'a str>,
 }
 
+impl std::fmt::Debug for ConnectRequest<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectRequest").finish_non_exhaustive()
+    }
+}
+
 /// A filter to subscribe to. MQTT 5 also requests No Local and Retain As Published.
 #[derive(Clone, Copy, Debug)]
 pub struct BridgedFilter<'a> {

@@ -25,6 +25,8 @@ type Outcome<T> = Result<T, CoordinationError>;
 #[derive(Clone)]
 pub struct Coordination(consensus::Coordination<AnyTransport, NodeStore>);
 
+macula_proto::opaque_debug!(Coordination);
+
 impl Coordination {
     pub fn new(
         environment: CoordinationEnvironment<AnyTransport, NodeStore>,
@@ -107,6 +109,8 @@ impl Coordination {
 #[derive(Clone)]
 pub struct Election(consensus::Election<AnyTransport, NodeStore>);
 
+macula_proto::opaque_debug!(Election);
+
 impl Election {
     pub fn changes(&self) -> ElectionChanges {
         ElectionChanges(self.0.changes())
@@ -142,6 +146,8 @@ impl Election {
 /// See [`consensus::ElectionChanges`].
 pub struct ElectionChanges(consensus::ElectionChanges<AnyTransport, NodeStore>);
 
+macula_proto::opaque_debug!(ElectionChanges);
+
 impl ElectionChanges {
     pub fn next_view(&mut self) -> BoxFuture<'_, ElectionView> {
         Box::pin(self.0.next())
@@ -151,6 +157,8 @@ impl ElectionChanges {
 /// See [`consensus::Lock`].
 #[derive(Clone)]
 pub struct Lock(consensus::Lock<AnyTransport, NodeStore>);
+
+macula_proto::opaque_debug!(Lock);
 
 impl Lock {
     pub fn acquire(&self, timeout: Duration) -> BoxFuture<'_, Outcome<LockGuard>> {
@@ -165,6 +173,10 @@ impl Lock {
         Box::pin(async move { self.0.try_lock(mode).await.map(LockGuard::new) })
     }
 
+    forward! {
+        name() -> &LockName;
+    }
+
     forward_async! {
         requests() -> Outcome<Vec<RequestInfo>>;
     }
@@ -174,6 +186,8 @@ impl Lock {
 // The `Arc` is never cloned. Its drop code is compiled once, which keeps the code that releases a lock out of
 // other crates.
 pub struct LockGuard(Arc<consensus::LockGuard<AnyTransport, NodeStore>>);
+
+macula_proto::opaque_debug!(LockGuard);
 
 impl LockGuard {
     fn new(guard: consensus::LockGuard<AnyTransport, NodeStore>) -> Self {
@@ -204,6 +218,8 @@ impl LockGuard {
 /// See [`consensus::Log`].
 #[derive(Clone)]
 pub struct Log(consensus::Log<AnyTransport, NodeStore>);
+
+macula_proto::opaque_debug!(Log);
 
 impl Log {
     pub fn tail(&self, from: LogOffset) -> LogTail {
@@ -238,6 +254,8 @@ impl Log {
 /// See [`consensus::LogTail`].
 pub struct LogTail(consensus::LogTail<AnyTransport, NodeStore>);
 
+macula_proto::opaque_debug!(LogTail);
+
 impl LogTail {
     pub fn next_entry(&mut self) -> BoxFuture<'_, Outcome<LogEntry>> {
         Box::pin(self.0.next())
@@ -251,6 +269,8 @@ impl LogTail {
 /// A [`consensus::DelegatedLease`]. Clones refer to the same lease.
 #[derive(Clone)]
 pub struct DelegatedLease(Arc<consensus::DelegatedLease<AnyTransport, NodeStore>>);
+
+macula_proto::opaque_debug!(DelegatedLease);
 
 impl DelegatedLease {
     forward! {

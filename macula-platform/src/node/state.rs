@@ -20,6 +20,8 @@ use crate::state::{
 #[derive(Clone)]
 pub struct SharedState(state::SharedState<AnyTransport>);
 
+macula_proto::opaque_debug!(SharedState);
+
 impl SharedState {
     pub fn new(
         environment: StateEnvironment<AnyTransport>,
@@ -87,6 +89,8 @@ impl SharedState {
 /// See [`state::SharedObject`].
 #[derive(Clone)]
 pub struct SharedObject(Arc<state::SharedObject<AnyTransport>>);
+
+macula_proto::opaque_debug!(SharedObject);
 
 impl SharedObject {
     forward! {

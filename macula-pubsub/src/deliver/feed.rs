@@ -1,10 +1,14 @@
 //! Feeds, which let several subscriptions share one queue.
 
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
+use futures_core::Stream;
 use macula_dht::{Announced, Directory};
 use macula_proto::Realm;
+use macula_proto::erase::{FutureSlot, boxed};
 use macula_transport::Transport;
 
 use super::coverage::Coverage;
@@ -14,14 +18,19 @@ use crate::{
     LagPolicy, Message, Pattern, PubSub, SubscribeError, SubscribeOptions, Subscription, SubscriptionId,
 };
 
-/// A single queue for the messages of several patterns.
+/// A single queue for the messages of several patterns, which is a [`Stream`].
 ///
 /// Each message is delivered once, however many patterns match it. Patterns can be added and removed at any
 /// time. In delivered messages, [`Envelope::subscription`](crate::Envelope) is the feed's [id](Self::id) and
 /// [`Envelope::pattern`](crate::Envelope) is one of the matching patterns.
 ///
 /// Intended for programs that forward messages to many clients and so have thousands of patterns.
-pub struct Feed(FeedHandle);
+#[must_use = "dropping it ends the delivery of all its patterns"]
+pub struct Feed {
+    handle: FeedHandle,
+    /// The unfinished wait of [`Stream::poll_next`]. Other waits must drop it, because the mailbox wakes only one.
+    waiting: FutureSlot<Option<Message>>,
+}
 
 /// Handle for adding patterns to a [`Feed`]. Cheap to clone; does not keep the feed open.
 #[derive(Clone)]
@@ -35,6 +44,7 @@ pub struct FeedHandle {
 
 /// One pattern of a [`Feed`]. Dropping it removes the pattern but leaves the feed open.
 #[derive(Debug)]
+#[must_use = "dropping it removes the pattern from the feed"]
 pub struct FeedInterest(Subscription);
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
@@ -42,7 +52,9 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
     pub fn feed(&self, options: &SubscribeOptions) -> Feed {
         let mailbox = Arc::new(Mailbox::new(options));
         let id = self.inner.core.local.add_feed(&mailbox);
-        Feed(FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole, is_announced: true })
+        let handle =
+            FeedHandle { id, mailbox, lag: options.lag, coverage: Coverage::Whole, is_announced: true };
+        Feed { handle, waiting: FutureSlot::empty() }
     }
 
     /// Adds a pattern to a feed. Like [`subscribe`](Self::subscribe), returns once the pattern has been
@@ -67,24 +79,37 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 impl Feed {
     /// Returns the handle for adding patterns to this feed.
     pub const fn handle(&self) -> &FeedHandle {
-        &self.0
+        &self.handle
     }
 
     /// Returns the feed's id, which differs from that of every subscription on this node.
     pub const fn id(&self) -> SubscriptionId {
-        self.0.id
+        self.handle.id
     }
 
-    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`. Cancel-safe.
+    /// Waits for the next message. Returns `None` once the node has shut down and the queue is empty.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no message is lost.
+    pub async fn recv(&mut self) -> Option<Message> {
+        self.waiting.clear();
+        self.handle.mailbox.recv().await
+    }
+
+    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`.
     ///
     /// Returns the number appended, or zero once the node has shut down.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no message is lost.
     pub async fn recv_many(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
-        self.0.mailbox.recv_many(messages, messages_max).await
+        self.waiting.clear();
+        self.handle.mailbox.recv_many(messages, messages_max).await
     }
 
     /// Returns the number of messages dropped because this feed lagged.
     pub fn lagged(&self) -> u64 {
-        self.0.mailbox.counts().lagged
+        self.handle.mailbox.counts().lagged
     }
 }
 
@@ -138,15 +163,30 @@ impl FeedInterest {
     }
 }
 
+impl Stream for Feed {
+    type Item = Message;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Message>> {
+        let Self { handle, waiting } = self.get_mut();
+        if let Some(message) = handle.mailbox.try_recv() {
+            return Poll::Ready(Some(message));
+        }
+        waiting.poll(cx, || {
+            let mailbox = handle.mailbox.clone();
+            boxed(async move { mailbox.recv().await })
+        })
+    }
+}
+
 impl Drop for Feed {
     fn drop(&mut self) {
-        self.0.mailbox.abandon();
+        self.handle.mailbox.abandon();
     }
 }
 
 impl fmt::Debug for Feed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.handle.fmt(f)
     }
 }
 

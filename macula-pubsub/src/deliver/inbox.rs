@@ -1,5 +1,6 @@
 //! Delivers remote messages to the local subscriptions once, and acknowledges them.
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +38,8 @@ pub(crate) struct Inbox<T: Transport, D: Directory> {
     core: Arc<Core<T, D>>,
     windows: [Mutex<Window>; WINDOW_SHARDS],
     to_wake: ToWake,
+    /// Whether the owner reports the pauses of lanes, so that wake-ups can wait for the next one.
+    pub(super) is_told_of_pauses: AtomicBool,
     acks: Arc<Acks>,
     /// Called for each delivered remote message that has headers.
     observer: OnceLock<HeadersObserver>,
@@ -46,7 +49,14 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
     pub(crate) fn new(core: Arc<Core<T, D>>) -> Self {
         let windows =
             std::array::from_fn(|_| Mutex::new(Window::new(core.config.window_topics / WINDOW_SHARDS)));
-        Self { core, windows, to_wake: Mutex::default(), acks: Arc::default(), observer: OnceLock::new() }
+        Self {
+            core,
+            windows,
+            to_wake: Mutex::default(),
+            is_told_of_pauses: AtomicBool::new(false),
+            acks: Arc::default(),
+            observer: OnceLock::new(),
+        }
     }
 
     /// Sets the observer. Only the first call takes effect.

@@ -7,6 +7,7 @@
 //! ```
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use macula_dht::Directory;
@@ -50,13 +51,19 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         if let Err(reason) = taken {
             inner.core.metrics.refuse(reason);
         }
+        if !inner.inbox.is_told_of_pauses.load(Relaxed) {
+            inner.inbox.wake_subscribers();
+        }
     }
 
     /// Wakes the subscribers that recent frames were delivered to.
     ///
-    /// Wake-ups are batched, so callers of [`on_lane_frame`](Self::on_lane_frame) must call this whenever no
-    /// further frame is ready.
+    /// This is optional, and saves a wake-up for each frame of a burst. After the first call, subscribers are woken only
+    /// here, so call it from [`Inbound::on_lane_pause`](macula_transport::Inbound::on_lane_pause) or not at all.
     pub fn on_lane_pause(&self) {
+        if !self.inner.inbox.is_told_of_pauses.load(Relaxed) {
+            self.inner.inbox.is_told_of_pauses.store(true, Relaxed);
+        }
         self.inner.inbox.wake_subscribers();
     }
 }

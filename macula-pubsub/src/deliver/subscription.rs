@@ -9,6 +9,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use macula_dht::{Announced, DirectoryError};
 use macula_proto::Realm;
+use macula_transport::runtime::anywhere;
 
 use crate::deliver::local::Subscriber;
 use crate::message::{Content, SubscriptionId};
@@ -16,6 +17,7 @@ use crate::{Filter, Group, Message, Pattern};
 
 /// An active subscription, which is a [`Stream`] of messages. Dropping it stops delivery immediately and withdraws its
 /// announcement in the background.
+#[must_use = "dropping it unsubscribes"]
 pub struct Subscription {
     subscriber: Arc<Subscriber>,
     pub(crate) announced: Announced,
@@ -59,10 +61,13 @@ impl Subscription {
         }
     }
 
-    /// Waits for the next message. Cancel-safe.
+    /// Waits for the next message.
     ///
     /// Messages from one publisher on one topic arrive in order. Returns `None` once the node has shut down
     /// and the queue is empty.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no message is lost.
     pub async fn recv(&mut self) -> Option<Message> {
         self.waiting = None;
         match self.try_recv() {
@@ -71,10 +76,13 @@ impl Subscription {
         }
     }
 
-    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`. Cancel-safe.
+    /// Waits for a message, then appends up to `messages_max` queued messages to `messages`.
     ///
     /// Returns the number appended, or zero once the subscription has ended. At high message rates this is
     /// faster than [`recv`](Self::recv), because the queue is locked only once.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no message is lost.
     pub async fn recv_many(&mut self, messages: &mut Vec<Message>, messages_max: usize) -> usize {
         self.waiting = None;
         self.subscriber.mailbox.recv_many(messages, messages_max).await
@@ -155,7 +163,7 @@ impl Subscription {
     /// regardless.
     pub async fn unsubscribe(self) -> Result<(), DirectoryError> {
         self.owner.leave(&self.subscriber);
-        self.owner.left(&self.subscriber).await
+        anywhere(self.owner.left(&self.subscriber)).await
     }
 }
 

@@ -162,7 +162,7 @@ impl<T: Transport, D: Directory> Trees<T, D> {
             member.next_discovery = now + DISCOVERY_INTERVAL;
             let trees = self.clone();
             let key = key.clone();
-            self.core.tasks.spawn(boxed(async move { trees.look_up_peers(&key).await }));
+            self.core.tasks.spawn(boxed(async move { _ = trees.look_up_peers(&key).await }));
         }
     }
 

@@ -20,6 +20,8 @@ pub struct StoredValueSigner {
     gate: Arc<dyn Gate>,
 }
 
+macula_proto::opaque_debug!(StoredValueSigner);
+
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Returns the signer for a [`LastValues`](crate::LastValues) store, once [`with_trees`](Self::with_trees) has set a key.
     pub fn retained_signer(&self) -> Option<StoredValueSigner> {

@@ -239,6 +239,8 @@ pub struct StoredValueReader {
     hashes: RandomState,
 }
 
+macula_proto::opaque_debug!(StoredValueReader);
+
 /// Cache of verification results. Verifying takes 50 µs, and a value may arrive from several nodes.
 #[derive(Default)]
 struct VerificationCache {

@@ -23,13 +23,13 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio_util::task::TaskTracker;
 
 use super::batch::{Batch, alias_header};
 use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
 use crate::message::AckNumber;
 use crate::send::outdated::{self, OutdatedPeers};
+use crate::tasks::BackgroundTasks;
 
 /// Number of times that queue groups try a peer last after it was found unreachable.
 const BACKOFF_PICKS: u32 = 32;
@@ -249,7 +249,7 @@ impl Link {
         frame: Frame,
         may_wait: bool,
         transport: &T,
-        tasks: &TaskTracker,
+        tasks: &BackgroundTasks,
     ) -> Offered {
         let mut state = self.state.lock();
         if self.withholds(&state, &frame) {
@@ -290,7 +290,7 @@ impl Link {
         frame: Frame,
         may_refuse: bool,
         transport: &T,
-        tasks: &TaskTracker,
+        tasks: &BackgroundTasks,
     ) -> Option<oneshot::Receiver<Outcome>> {
         let mut state = self.state.lock();
         let (notify, outcome) = oneshot::channel();
@@ -330,7 +330,7 @@ impl Link {
     }
 
     /// Reconnects if the lane is closed and frames are unacknowledged.
-    pub(crate) fn resume<T: Transport>(self: &Arc<Self>, transport: &T, tasks: &TaskTracker) {
+    pub(crate) fn resume<T: Transport>(self: &Arc<Self>, transport: &T, tasks: &BackgroundTasks) {
         let mut state = self.state.lock();
         let stands = state.lane.as_ref().is_some_and(|lane| !lane.is_closed());
         if stands || state.draining || state.unacked.is_empty() {
@@ -366,7 +366,7 @@ impl Link {
         self: &Arc<Self>,
         mut state: MutexGuard<'_, State>,
         transport: &T,
-        tasks: &TaskTracker,
+        tasks: &BackgroundTasks,
     ) {
         if !state.waiting.is_empty() && !std::mem::replace(&mut state.draining, true) {
             drop(state);
@@ -607,7 +607,7 @@ mod tests {
         let transport = MemoryNetwork::new(1).node(1);
         let link = Arc::new(Link::new(transport.local(), LIMITS, Counter::default(), Arc::default()));
         let frame = || Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), Bytes::new()).unwrap();
-        let offer = || link.offer(frame(), false, &transport, &TaskTracker::new());
+        let offer = || link.offer(frame(), false, &transport, &BackgroundTasks::default());
         let (lane, mut queue) = lane_queue(10_000);
         // The drain task has sent its last frame, but has not yet cleared `draining`.
         link.state.lock().lane = Some(lane);
@@ -632,7 +632,13 @@ mod tests {
         let payload = Bytes::from(vec![0; 80]);
         let frame = Frame::new(FrameKind::PUBLISH, &wire::Publish::default(), payload).unwrap();
         let send_reliably = |number| {
-            asked.send_reliably(AckNumber(number), frame.clone(), true, &transport, &TaskTracker::new())
+            asked.send_reliably(
+                AckNumber(number),
+                frame.clone(),
+                true,
+                &transport,
+                &BackgroundTasks::default(),
+            )
         };
         let mut outcome = send_reliably(1).unwrap();
         assert!(send_reliably(2).is_none(), "too much is unacknowledged");

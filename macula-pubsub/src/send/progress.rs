@@ -1,12 +1,14 @@
 //! Tracking of copies that are waiting for a connection or for queue space, or that must fail over to another
 //! node of a queue group.
 
+use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use macula_dht::Directory;
 use macula_proto::NodeId;
 use macula_transport::Transport;
+use macula_transport::runtime::anywhere;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -251,6 +253,15 @@ pub enum Sending<'a> {
     Waits(Pin<Box<dyn Future<Output = Result<Published, PublishError>> + Send + 'a>>),
 }
 
+impl fmt::Debug for Sending<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done(published) => f.debug_tuple("Done").field(published).finish(),
+            Self::Waits(_) => f.write_str("Waits(..)"),
+        }
+    }
+}
+
 impl Sending<'_> {
     /// Waits for the operation to finish, and returns the delivery counts.
     ///
@@ -259,7 +270,7 @@ impl Sending<'_> {
     pub async fn end(self) -> Result<Published, PublishError> {
         match self {
             Self::Done(published) => Ok(published),
-            Self::Waits(sending) => sending.await,
+            Self::Waits(sending) => anywhere(sending).await,
         }
     }
 }

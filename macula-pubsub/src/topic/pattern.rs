@@ -155,6 +155,9 @@ impl FromStr for Pattern {
     }
 }
 
+macula_proto::try_from_text!(Pattern);
+macula_proto::serde_as_text!(Pattern);
+
 impl fmt::Display for Pattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)

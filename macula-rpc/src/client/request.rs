@@ -61,6 +61,24 @@ pub struct CallRequest {
     pub caching: Option<Caching>,
     /// The value of [`Call::user`](crate::Call::user).
     pub user: Option<Arc<str>>,
+    /// The reason why the payload could not be encoded, with which the call fails.
+    encoding_error: Option<Box<str>>,
+}
+
+/// A value that can be the payload of a [`CallRequest`]: anything that converts into [`Bytes`], or a wrapper such as
+/// `macula::Json`.
+pub trait IntoRequestPayload {
+    /// Returns the encoded bytes, and their content type if the value determines it.
+    ///
+    /// # Errors
+    /// Returns the reason why the value cannot be encoded.
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String>;
+}
+
+impl<T: Into<Bytes>> IntoRequestPayload for T {
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+        Ok((self.into(), None))
+    }
 }
 
 /// How a call uses its node's cache of replies: see [`RegisterOptions::cache_for`](crate::RegisterOptions).
@@ -92,6 +110,7 @@ impl CallRequest {
             target: None,
             cancel: None,
             caching: None,
+            encoding_error: None,
         }
     }
 
@@ -102,10 +121,20 @@ impl CallRequest {
         self
     }
 
-    /// Sets the payload, of at most 1 MiB.
+    /// Sets the payload, of at most 1 MiB. A wrapper such as `macula::Json` also sets the content type. If it cannot be
+    /// encoded, the call fails with [`CallError::Encoding`].
     #[must_use]
-    pub fn payload(mut self, payload: impl Into<Bytes>) -> Self {
-        self.payload = payload.into();
+    pub fn payload(mut self, payload: impl IntoRequestPayload) -> Self {
+        self.encoding_error = None;
+        match payload.into_request_payload() {
+            Ok((bytes, content_type)) => {
+                self.payload = bytes;
+                if let Some(content_type) = content_type {
+                    self.content_type = content_type.into();
+                }
+            }
+            Err(cause) => self.encoding_error = Some(cause.into()),
+        }
         self
     }
 
@@ -167,6 +196,9 @@ impl CallRequest {
 
     /// Checks the request against the wire limits, which also apply to local calls.
     pub(crate) fn check(&self) -> Result<(), CallError> {
+        if let Some(cause) = &self.encoding_error {
+            return Err(CallError::Encoding(cause.to_string()));
+        }
         if self.payload.len() > PAYLOAD_BYTES_MAX {
             return Err(CallError::PayloadTooLarge {
                 bytes: self.payload.len(),

@@ -1,12 +1,18 @@
 //! Streaming responses and streaming requests.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_core::Stream;
+use macula_proto::erase::{FutureSlot, boxed};
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_transport::StreamTx;
-use tokio::sync::mpsc;
+use macula_transport::runtime::{anywhere, enter_if_none};
+use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::DropGuard;
 
 use crate::client::limits::{CallLimits, Expiry};
@@ -20,11 +26,16 @@ use crate::{CallError, Reply, message};
 ///
 /// A slow reader applies backpressure to the handler, and dropping the stream stops the handler. The call's
 /// deadline covers the whole response, not each part.
+///
+/// As a [`Stream`], it yields the parts, and ends before the [`reply`](Self::reply) or after an error.
+#[must_use = "dropping it cancels the call"]
 pub struct ResultStream {
-    responses: Option<Box<dyn ResponseSource>>,
+    /// Shared with `waiting`.
+    responses: Option<Arc<Mutex<Box<dyn ResponseSource>>>>,
+    waiting: FutureSlot<Result<Event, CallError>>,
     /// The event that was received during provider selection.
     first: Option<Event>,
-    limits: CallLimits,
+    limits: Arc<CallLimits>,
     tracker: AttemptTracker,
     record: CallRecord,
     end: Option<Result<Reply, CallError>>,
@@ -38,46 +49,62 @@ impl ResultStream {
         tracker: AttemptTracker,
         record: CallRecord,
     ) -> Self {
-        Self { responses: Some(responses), first, limits, tracker, record, end: None }
+        let responses = Some(Arc::new(Mutex::new(responses)));
+        Self {
+            responses,
+            waiting: FutureSlot::empty(),
+            first,
+            limits: Arc::new(limits),
+            tracker,
+            record,
+            end: None,
+        }
     }
 
     /// Returns the next part of the response, or `None` once the handler has finished and its
     /// [`reply`](Self::reply) is available.
     ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no part is lost.
+    ///
     /// # Errors
     /// Returns the call's error. Later calls return the same error.
     pub async fn next(&mut self) -> Result<Option<Reply>, CallError> {
+        // The timer of an abandoned wait may belong to another runtime.
+        self.waiting.clear();
+        poll_fn(|cx| self.poll_part(cx)).await
+    }
+
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Reply>, CallError>> {
+        let _runtime = enter_if_none();
         loop {
-            let Some(responses) = &mut self.responses else {
-                return match &self.end {
+            let Some(responses) = &self.responses else {
+                return Poll::Ready(match &self.end {
                     Some(Err(error)) => Err(error.clone()),
                     _ => Ok(None),
-                };
+                });
             };
             let event = match self.first.take() {
-                Some(event) => event,
+                Some(event) => Ok(event),
                 // Check the deadline here, because a stream that is always ready would starve the timer.
-                None if self.limits.remaining().is_zero() => {
-                    let late = self.limits.out_of_time();
-                    self.over(Err(late));
-                    continue;
-                }
-                None => match self.limits.within(async { Ok(responses.next().await) }).await {
-                    Ok(event) => event,
-                    Err(error) => {
-                        self.over(Err(error));
-                        continue;
-                    }
-                },
+                None if self.limits.remaining().is_zero() => Err(self.limits.out_of_time()),
+                None => ready!(self.waiting.poll(cx, || {
+                    let responses = responses.clone();
+                    let limits = self.limits.clone();
+                    boxed(
+                        async move { limits.within(async { Ok(responses.lock().await.next().await) }).await },
+                    )
+                })),
             };
             match event {
-                Event::Accepted => {}
-                Event::Progress(part) => return Ok(Some(part)),
-                Event::Done { outcome, load, .. } => {
+                Ok(Event::Accepted) => {}
+                Ok(Event::Progress(part)) => return Poll::Ready(Ok(Some(part))),
+                Ok(Event::Done { outcome, load, .. }) => {
                     self.tracker.answered(load);
                     let end = outcome.map_err(|ended| self.tracker.error(ended));
                     self.over(end);
                 }
+                Err(error) => self.over(Err(error)),
             }
         }
     }
@@ -96,8 +123,20 @@ impl ResultStream {
 
     fn over(&mut self, end: Result<Reply, CallError>) {
         self.responses = None;
+        self.waiting.clear();
         self.record.end(end.as_ref().err());
         self.end = Some(end);
+    }
+}
+
+impl Stream for ResultStream {
+    type Item = Result<Reply, CallError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.end.is_some() {
+            return Poll::Ready(None);
+        }
+        self.poll_part(cx).map(Result::transpose)
     }
 }
 
@@ -108,6 +147,7 @@ impl fmt::Debug for ResultStream {
 }
 
 /// Sends the parts of a streamed request. Dropping it before [`finish`](Self::finish) cancels the call.
+#[must_use = "dropping it cancels the call"]
 pub struct PartSender {
     parts: Box<dyn AnyParts>,
     expiry: Expiry,
@@ -133,8 +173,11 @@ impl PartSender {
 
     /// Sends one part of at most 1 MiB.
     ///
-    /// Waits if the handler is reading slowly, until the call's deadline or cancellation. This method is not
-    /// cancel-safe: if it is dropped while waiting, the call can only be cancelled.
+    /// Waits if the handler is reading slowly, until the call's deadline or cancellation.
+    ///
+    /// # Cancel safety
+    /// This method is not cancel safe. If it is dropped while waiting, the part may be half sent, and later calls fail
+    /// with [`PartError::Over`]. In a `select!` loop, pin the future outside the loop.
     ///
     /// # Errors
     /// Returns [`PartError::TooLarge`] for an oversized part. After [`PartError::HandlerGone`] or
@@ -149,11 +192,15 @@ impl PartSender {
             return Err(PartError::Over);
         }
         self.interrupted = true;
-        let sent = tokio::select! {
-            biased;
-            sent = self.parts.send(part) => sent,
-            () = self.expiry.ends() => return Err(PartError::Over),
+        let Self { parts, expiry, .. } = self;
+        let sending = async {
+            tokio::select! {
+                biased;
+                sent = parts.send(part) => Some(sent),
+                () = expiry.ends() => None,
+            }
         };
+        let sent = anywhere(sending).await.ok_or(PartError::Over)?;
         self.interrupted = false;
         sent
     }

@@ -3,9 +3,11 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::Stream;
 use macula_proto::{Name, NodeId, Realm};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -119,6 +121,9 @@ impl Call {
     }
 
     /// Returns the next part of a streamed request, or `None` if the request is complete or not streamed.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no part is lost.
     pub async fn next_part(&mut self) -> Option<Bytes> {
         self.parts.as_mut()?.recv().await
     }
@@ -130,13 +135,24 @@ impl Call {
     }
 }
 
-/// The parts of a streamed request. Dropping this signals that the handler accepts no more parts.
+/// The parts of a streamed request, as a [`Stream`]. Dropping this signals that the handler accepts no more parts.
 #[derive(Debug)]
 pub struct RequestParts(mpsc::Receiver<Bytes>);
 
 impl RequestParts {
     /// Returns the next part, or `None` once the request is complete.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no part is lost.
     pub async fn next(&mut self) -> Option<Bytes> {
         self.0.recv().await
+    }
+}
+
+impl Stream for RequestParts {
+    type Item = Bytes;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.0.poll_recv(cx)
     }
 }

@@ -1,18 +1,22 @@
 //! Admission control and scheduling of handlers, for both local and remote callers.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Access, Action, Forbidden, Gate, NodeId, Permit};
+use macula_transport::runtime::spare;
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::limits::CallLimits;
 use crate::metrics::Outcome;
@@ -34,7 +38,28 @@ pub(crate) struct Host {
     /// the others.
     share_max: u32,
     timeout_max: Duration,
-    runtime: Option<Handle>,
+    runtime: Option<HandlerRuntime>,
+    /// Stops the handlers of local and streamed calls when the node is closed.
+    pub(crate) closed: CancellationToken,
+}
+
+/// The runtime that is configured for handlers, which the application may end while the node keeps running.
+struct HandlerRuntime {
+    handle: Handle,
+    /// A task that ends only with the runtime.
+    sentinel: AbortOnDropHandle<()>,
+}
+
+impl HandlerRuntime {
+    fn new(handle: Handle) -> Self {
+        let sentinel = AbortOnDropHandle::new(handle.spawn(boxed(pending())));
+        Self { handle, sentinel }
+    }
+
+    /// Returns the runtime, or the spare one once it has ended.
+    fn get(&self) -> &Handle {
+        if self.sentinel.is_finished() { spare().unwrap_or(&self.handle) } else { &self.handle }
+    }
 }
 
 /// One caller's handler counts, shared by all of its connections.
@@ -91,7 +116,8 @@ impl Host {
             callers: Mutex::default(),
             share_max,
             timeout_max: config.timeout_max,
-            runtime: config.handlers_on.clone(),
+            runtime: config.handlers_on.clone().map(HandlerRuntime::new),
+            closed: CancellationToken::new(),
         }
     }
 
@@ -124,7 +150,7 @@ impl Host {
     /// Spawns a task on the handler runtime.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         match &self.runtime {
-            Some(runtime) => runtime.spawn(task).abort_handle(),
+            Some(runtime) => runtime.get().spawn(task).abort_handle(),
             None => tokio::spawn(task).abort_handle(),
         }
     }

@@ -99,7 +99,7 @@ impl Registration {
     pub async fn unregister(mut self) {
         self.detached = true;
         if self.table.remove(&self.procedure, self.id) {
-            self.withdrawal.now(self.procedure.clone()).await;
+            macula_transport::runtime::anywhere(self.withdrawal.now(self.procedure.clone())).await;
         }
     }
 

@@ -49,7 +49,7 @@ impl Host {
     /// Admits a call and starts its handler, without waiting.
     pub(crate) fn start(&self, incoming: Incoming) -> Result<Running, Refused> {
         let admitted = self.admit(&incoming, &self.share_of(incoming.caller))?;
-        let cancel = CancellationToken::new();
+        let cancel = self.closed.child_token();
         let deadline = self.deadline(incoming.timeout);
         let (progress_tx, progress) = mpsc::channel(PARTS_QUEUED_MAX);
         let (parts_tx, parts_rx) = mpsc::channel(PARTS_QUEUED_MAX);

@@ -16,11 +16,15 @@ pub struct MemoryTx {
     _work: Arc<WorkGuard>,
 }
 
+macula_proto::opaque_debug!(MemoryTx);
+
 /// The receiving half of a stream of the in-memory network.
 pub struct MemoryRx {
     pipe: PipeRx,
     _work: Arc<WorkGuard>,
 }
+
+macula_proto::opaque_debug!(MemoryRx);
 
 /// Opens a stream and sends its first frame, waiting while the stream limit is reached.
 pub(super) async fn open(end: &ConnectionEnd, first: Frame) -> Result<(MemoryTx, MemoryRx), TransportError> {

@@ -44,6 +44,8 @@ pub struct CopyGuard {
     is_starting: bool,
 }
 
+macula_proto::opaque_debug!(CopyGuard);
+
 /// The circumstances of a redemption, which are the payload of its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Circumstances {

@@ -85,6 +85,8 @@ pub struct CertificateGossip<T: Transport> {
     store: TrustStore,
 }
 
+macula_proto::opaque_debug!(CertificateGossip<T: Transport>);
+
 /// Releases a peer's inbound exchange slot when dropped.
 struct InboundSlot<'a> {
     store: &'a TrustStore,

@@ -121,6 +121,8 @@ pub struct DeployedPolicy {
     learnt: Notify,
 }
 
+macula_proto::opaque_debug!(DeployedPolicy);
+
 #[derive(Default)]
 struct State {
     current: Option<(Deployment, Option<Arc<Policy>>)>,

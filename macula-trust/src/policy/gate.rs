@@ -59,6 +59,8 @@ pub struct NodeGate {
     decided: Family<DenialLabel, Counter>,
 }
 
+macula_proto::opaque_debug!(NodeGate);
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DenialLabel {
     by: &'static str,

@@ -33,6 +33,8 @@ pub struct PolicySource {
     last_good: LastGood,
 }
 
+macula_proto::opaque_debug!(PolicySource);
+
 /// The state of a [`PolicySource`].
 #[derive(Clone, Debug)]
 pub struct SourceStatus {

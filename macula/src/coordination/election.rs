@@ -1,12 +1,21 @@
 //! Leader elections.
 
+use std::fmt;
+use std::future::{pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_core::Stream;
 use macula_platform::{CallbackId, CandidateInfo, ElectionView, FencingToken, GrantStatus, Leader, node};
 use macula_proto::Realm;
+use macula_proto::erase::{FutureSlot, boxed};
+use macula_transport::runtime::enter_if_none;
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 
-use crate::BoxFuture;
 #[cfg(doc)]
 use crate::Error;
 use crate::payload::{CodecError, IntoEntry};
@@ -71,10 +80,11 @@ impl Election {
         self.node.on_node(async move { Ok(inner.resign().await?) })
     }
 
-    /// Waits until this node resigns from its current candidacy, through any handle. Later candidacies do not
-    /// affect the future.
+    /// Waits until this node resigns from its current candidacy, through any handle, or until it stops. Later
+    /// candidacies do not affect the future.
     pub fn resigned(&self) -> impl Future<Output = ()> + Send + 'static {
-        self.inner.resigned()
+        let resigned = self.node.closed().run_until_cancelled_owned(self.inner.resigned());
+        boxed(async move { _ = resigned.await })
     }
 
     /// Returns whether this node is a candidate, which includes being the leader.
@@ -162,27 +172,69 @@ impl Election {
     /// let election = node.election("matchmaking")?;
     /// election.campaign("10.0.0.7:9000").await?;
     /// let mut views = election.changes();
-    /// while !views.next().await.is_leader {} // waits for this node's turn
-    /// println!("leading with token {:?}", election.token());
+    /// while let Some(view) = views.recv().await {
+    ///     println!("this node leads: {}", view.is_leader);
+    /// }
     /// # Ok(())
     /// # }
     /// ```
     pub fn changes(&self) -> ElectionChanges {
-        ElectionChanges(self.inner.changes())
+        let inner = Arc::new(Mutex::new(self.inner.changes()));
+        ElectionChanges { inner, closed: self.node.closed(), waiting: FutureSlot::empty() }
     }
 }
 
-/// A stream of election views, returned by [`Election::changes`].
-pub struct ElectionChanges(node::ElectionChanges);
+impl fmt::Debug for Election {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Election({} in {})", self.inner.name(), self.realm)
+    }
+}
+
+/// A [`Stream`] of election views, returned by [`Election::changes`]. It ends when the node stops.
+pub struct ElectionChanges {
+    /// Shared with `waiting`.
+    inner: Arc<Mutex<node::ElectionChanges>>,
+    closed: CancellationToken,
+    waiting: FutureSlot<Option<ElectionView>>,
+}
+
+macula_proto::opaque_debug!(ElectionChanges);
 
 impl ElectionChanges {
-    /// Waits for the next change. The first call returns the current view at once.
-    pub async fn next(&mut self) -> ElectionView {
-        self.upcoming().await
+    /// Waits for the next change. The first call returns the current view at once. Returns `None` once the node has
+    /// stopped, which also ends its leadership.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no change is lost.
+    pub async fn recv(&mut self) -> Option<ElectionView> {
+        // The timer of an abandoned wait may belong to another runtime.
+        self.waiting.clear();
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Boxes the future so that it is compiled in this crate. See [`Answer`].
-    fn upcoming(&mut self) -> BoxFuture<'_, ElectionView> {
-        self.0.next_view()
+    /// Like [`recv`](Self::recv), but never completes once the node has stopped.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn next(&mut self) -> ElectionView {
+        match self.recv().await {
+            Some(view) => view,
+            None => pending().await,
+        }
+    }
+}
+
+impl Stream for ElectionChanges {
+    type Item = ElectionView;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ElectionView>> {
+        let _runtime = enter_if_none();
+        let Self { inner, closed, waiting } = self.get_mut();
+        waiting.poll(cx, || {
+            let inner = inner.clone();
+            boxed(
+                closed.clone().run_until_cancelled_owned(async move { inner.lock().await.next_view().await }),
+            )
+        })
     }
 }

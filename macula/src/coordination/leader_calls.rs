@@ -60,7 +60,7 @@ impl Election {
                 done => return done,
             };
             match tokio::time::timeout_at(until, self.leader_after(leader.token)).await {
-                Ok(next) => leader = next,
+                Ok(next) => leader = next.ok_or(Error::Closed)?,
                 Err(_) => return Err(failed.into()),
             }
         }
@@ -75,11 +75,11 @@ impl Election {
         Ok(self.get_leader().await?.ok_or_else(no_leader)?)
     }
 
-    async fn leader_after(&self, token: FencingToken) -> Leader {
+    async fn leader_after(&self, token: FencingToken) -> Option<Leader> {
         let mut changes = self.changes();
         loop {
-            if let Some(leader) = changes.next().await.leader.filter(|leader| leader.token > token) {
-                return leader;
+            if let Some(leader) = changes.recv().await?.leader.filter(|leader| leader.token > token) {
+                return Some(leader);
             }
         }
     }

@@ -14,10 +14,13 @@ use crate::{Answer, Node, Operator};
 /// The holder is another process, such as a gateway's client. It reads its clock before it asks for a renewal, and adds
 /// the returned duration. No other holder can start before then, even if this node dies or drops the lease.
 #[derive(Clone)]
+#[must_use = "the lease expires unless it is renewed"]
 pub struct DelegatedLease {
     node: Node,
     inner: node::DelegatedLease,
 }
+
+macula_proto::opaque_debug!(DelegatedLease);
 
 /// Leases for other processes.
 impl Operator<'_> {

@@ -1,11 +1,15 @@
 //! Captured logs and work queues.
 
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_pubsub::Pattern;
+use tokio::time::Instant;
 
+use super::pull::{CancelledPulls, Pull};
 use super::{
     CaptureInfo, CapturedMessage, ConsumerInfo, ConsumerName, ConsumerOptions, CoordinationError, Job,
     JobBatch, JobReceipt, Log, Refusal,
@@ -65,7 +69,7 @@ impl Log {
     /// # Errors
     /// [`Error::Name`] if the name is invalid.
     pub fn consumer(&self, name: &str) -> Result<Consumer, Error> {
-        Ok(Consumer { log: self.clone(), name: name.parse()? })
+        Ok(Consumer { log: self.clone(), name: name.parse()?, cancelled: Arc::default() })
     }
 
     /// Lists the log's consumers, sorted by name.
@@ -112,6 +116,13 @@ async fn uncancelled(work: impl Future<Output = Result<(), Error>> + Send + 'sta
 pub struct Consumer {
     log: Log,
     name: ConsumerName,
+    cancelled: Arc<CancelledPulls>,
+}
+
+impl fmt::Debug for Consumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Consumer({} of {})", self.name, self.log.target.log)
+    }
 }
 
 impl Consumer {
@@ -134,13 +145,25 @@ impl Consumer {
     ///
     /// The timeout starts for all of them now. Dropping a [`Job`] does not acknowledge it.
     ///
+    /// # Cancel safety
+    /// This method is cancel safe in a loop. If the future is dropped, the pull continues for 2 s, and the next call on
+    /// this handle or a clone resumes it. Without such a call within 10 s, any entries that it has taken are redelivered
+    /// after the timeout.
+    ///
     /// # Errors
     /// [`Refusal::ConsumerUnknown`] if the consumer does not exist. Another [`Error::Coordination`] if the
     /// group does not respond; it is safe to retry.
     pub fn pull(&self, count: usize, wait: Duration) -> Answer<JobBatch> {
-        let log = self.log.inner.clone();
-        let name = self.name.clone();
-        self.log.node.on_node(async move { Ok(log.pull(&name, count, wait).await?) })
+        let Self { log: Log { node, inner: log, .. }, name, cancelled } = self.clone();
+        Answer::new(async move {
+            let started = Instant::now();
+            if let Some(batch) = cancelled.resume(count, wait).await? {
+                return Ok(batch);
+            }
+            // In whole milliseconds, so that a new pull gets exactly `wait`.
+            let left = wait.saturating_sub(Duration::from_millis(started.elapsed().as_millis() as u64));
+            cancelled.attend(Pull::new(&node, boxed(async move { log.pull(&name, count, left).await }))).await
+        })
     }
 
     /// Marks entries as processed, and returns once the group has stored that.

@@ -30,6 +30,7 @@ use crate::supervisor::TaskStatus;
 use crate::trace::{Trace, TraceOptions, TracedNode};
 use crate::{Answer, Node, NodeId, Realm};
 
+#[doc(hidden)]
 impl Node {
     #[deprecated(since = "0.2.0", note = "moved to `operator`")]
     #[doc(hidden)]
@@ -412,6 +413,7 @@ impl Node {
 }
 
 #[cfg(feature = "coordination")]
+#[doc(hidden)]
 impl Node {
     #[deprecated(since = "0.2.0", note = "moved to `operator`")]
     #[doc(hidden)]

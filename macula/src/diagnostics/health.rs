@@ -139,7 +139,7 @@ impl Operator<'_> {
     /// # }
     /// ```
     pub async fn health_report(self) -> HealthReport {
-        self.node.inner.runtime_probes.refresh().await;
+        macula_transport::runtime::anywhere(self.node.inner.runtime_probes.refresh()).await;
         self.node.health_now()
     }
 }

@@ -12,6 +12,7 @@ use macula_membership::names::{self, Names};
 use macula_proto::erase::boxed;
 use macula_proto::{AllowAll, Clock, Ed25519Verifier, Name, NodeId, Realm, Signer, Unwatched};
 use macula_rpc::{Procedures, ProviderInfo, Rpc, RpcConfig};
+use macula_transport::runtime::anywhere;
 use macula_transport::{
     AddressBook, AnyTransport, PeerInfo, QuicConfig, QuicTransport, TokioClock, Transport as _,
 };
@@ -60,6 +61,8 @@ pub struct MeshInspector {
     server: JoinHandle<()>,
     stop: DropGuard,
 }
+
+macula_proto::opaque_debug!(MeshInspector);
 
 impl MeshInspector {
     /// Opens a socket on a free port. The mesh must have one of the configuration's realms. A closed mesh
@@ -132,7 +135,7 @@ impl MeshInspector {
             let members = macula_membership::fetch_members(&self.transport, peer.id, &Ed25519Verifier).await;
             members.map_err(|cause| JoinError::Sync { addr: addr.into(), cause: cause.to_string() })
         };
-        let members = with_timeout(addr, request).await?;
+        let members = anywhere(with_timeout(addr, request)).await?;
         members.iter().for_each(|member| self.names.learn(member));
         Ok(members.into_iter().map(names::without_reserved_tags).collect())
     }
@@ -154,11 +157,11 @@ impl MeshInspector {
         procedure: &str,
     ) -> Result<Vec<ProviderInfo>, Error> {
         let procedure: Name = procedure.parse()?;
-        let peer = with_timeout(addr, self.connect(addr)).await?;
+        let peer = anywhere(with_timeout(addr, self.connect(addr))).await?;
         self.directory.peer_up(&peer);
         // The directory handles commands in order, so this returns once it has added the peer.
         self.directory.routing_table().await?;
-        Ok(self.rpc.providers(realm, procedure).await?)
+        Ok(anywhere(self.rpc.providers(realm, procedure)).await?)
     }
 
     /// Closes all connections gracefully.

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use macula_transport::runtime::enter_if_none;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -12,7 +13,11 @@ use crate::{BoxFuture, Error, Node};
 
 /// A future that resolves to `Result<T, Error>`, returned by most methods of [`Node`].
 ///
-/// The operation starts when the future is first polled, and is cancelled when it is dropped.
+/// The operation starts when the future is first polled, and is cancelled when it is dropped. Any executor can poll it.
+///
+/// # Cancel safety
+/// A cancelled operation may or may not have taken effect, and calling the method again starts from the beginning. In a
+/// `select!` loop, create the `Answer` outside the loop and poll `&mut answer`, which is cancel safe.
 ///
 /// ```no_run
 /// # async fn example(node: macula::Node) -> Result<(), macula::Error> {
@@ -36,16 +41,18 @@ impl<T> Answer<T> {
 
 impl<T: Send + 'static> Answer<T> {
     /// Wraps a future that runs on the node's thread, and keeps the node alive until it completes.
+    /// It fails if the node is closed first, even if its runtime keeps running.
     pub(crate) fn from_node(node: Node, work: BoxFuture<'static, Result<T, Error>>) -> Self {
         Self::new(async move {
             // Returning the result through a slot gives all tasks one type, so `spawn` is instantiated once.
             let answer = Arc::new(Mutex::new(None));
             let slot = answer.clone();
             let task: BoxFuture<'static, ()> = Box::pin(async move { *slot.lock() = Some(work.await) });
-            match AbortOnDropHandle::new(node.inner.runtime.spawn(task)).await {
-                Ok(()) => answer.lock().take().expect("the task stores its result before it ends"),
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                Err(_) => Err(Error::Closed),
+            let running = async { AbortOnDropHandle::new(node.inner.runtime.spawn(task)).await };
+            match node.inner.closed.run_until_cancelled(running).await {
+                Some(Ok(())) => answer.lock().take().expect("the task stores its result before it ends"),
+                Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Some(Err(_)) | None => Err(Error::Closed),
             }
         })
     }
@@ -55,6 +62,7 @@ impl<T> Future for Answer<T> {
     type Output = Result<T, Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let _runtime = enter_if_none();
         self.0.as_mut().poll(cx)
     }
 }

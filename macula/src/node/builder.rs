@@ -127,6 +127,18 @@ impl NodeBuilder {
         self
     }
 
+    /// Like [`seed`](Self::seed), for a socket address.
+    pub fn seed_addr(self, addr: SocketAddr) -> Self {
+        self.seeds([addr])
+    }
+
+    /// Adds several [seeds](Self::seed), which may be strings or socket addresses such as another node's
+    /// [`listen_addrs`](Node::listen_addrs).
+    pub fn seeds(mut self, addrs: impl IntoIterator<Item: ToString>) -> Self {
+        self.seeds.extend(addrs.into_iter().map(|addr| addr.to_string()));
+        self
+    }
+
     /// Enters a closed mesh with a ticket from [`Mesh::invite`](crate::mesh::Mesh::invite) or
     /// `macula_ctl invite`, and joins through the node that issued it. The node needs a [data
     /// directory](Self::data_dir) for its certificate, which it reuses when it is restarted with the same
@@ -156,6 +168,8 @@ impl NodeBuilder {
     /// On a lightly loaded current-thread runtime, this halves the latency of calls and makes messages
     /// cheaper, because nothing crosses threads. However, anything that blocks the runtime also blocks the
     /// node, and other members may then consider it dead.
+    ///
+    /// The node stops if the runtime ends. Its data directory then stays locked until its last handle is dropped.
     pub fn on_this_runtime(mut self) -> Self {
         self.on_caller_runtime = true;
         self

@@ -25,7 +25,6 @@ impl Drop for LifetimeGuard {
         if let Some(inner) = self.0.upgrade() {
             inner.admin.close();
             inner.dropped.cancel();
-            inner.closed.cancel();
         }
     }
 }

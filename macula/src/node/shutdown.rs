@@ -1,10 +1,12 @@
-//! Graceful shutdown of a node.
+//! Stops a node, gracefully or because its last handle was dropped.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use macula_proto::erase::{BoxFuture, Opaque, boxed};
 use macula_proto::report;
 
+use super::Inner;
 use crate::Node;
 use crate::supervisor::Shutdown;
 
@@ -18,6 +20,9 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for connections to flush and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Time allowed for tasks to stop when a node is dropped without a shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the shutdown stages in order, each with a deadline. A concurrent caller waits for the first.
 pub(crate) async fn shutdown(node: &Node) {
@@ -93,18 +98,7 @@ pub(crate) async fn shutdown(node: &Node) {
             }
             tasks.stop(STAGE_TIMEOUT).await;
         })
-        // The application may start a new node while it still holds this one. If the disk hangs, the
-        // directory stays locked.
-        .stage("release", CLOSE_TIMEOUT, async {
-            if let Some(quic) = core.transport.as_quic() {
-                quic.release_socket();
-            }
-            core.durable.close().await;
-            inner.groups.close_stores().await;
-            if let Some(data) = &inner.data {
-                data.unlock();
-            }
-        })
+        .stage("release", CLOSE_TIMEOUT, release(inner))
         .run()
         .await;
     let messages: u64 = node.operator().undelivered().iter().map(|undelivered| undelivered.messages).sum();
@@ -112,6 +106,81 @@ pub(crate) async fn shutdown(node: &Node) {
         tracing::warn!(messages, "only this node's data directory has some undelivered messages, so keep it");
     }
     report!(inner.core.events, Info, "node_stopped", "shut down");
+    close(inner);
+}
+
+/// Returns a future that completes once the node is closed, and that stops it if its last handle is dropped.
+///
+/// The node is also closed if the future is dropped, which happens when the node's runtime ends.
+pub(super) fn watch_lifetime(node: &Node) -> BoxFuture<'static, ()> {
+    let guard = CloseOnDrop(node.inner.clone());
+    boxed(async move {
+        let inner = &guard.0;
+        if inner.closed.run_until_cancelled(inner.dropped.cancelled()).await.is_some() {
+            stop(inner).await;
+        }
+        drop(guard);
+    })
+}
+
+struct CloseOnDrop(Opaque<Inner>);
+
+impl Drop for CloseOnDrop {
+    fn drop(&mut self) {
+        close(&self.0);
+    }
+}
+
+/// Stops all tasks at once, without leaving the mesh or handing anything over.
+async fn stop(inner: &Inner) {
+    let _first = inner.shutdown.lock().await;
+    if inner.closed.is_cancelled() {
+        return;
+    }
+    inner.core.is_forwarding_stopped.send_replace(true);
+    let services = async {
+        let gateway = inner.gateway.get().map(|gateway| gateway.close());
+        let plugins = inner.plugins.get().map(|plugins| plugins.close());
+        for closing in gateway.into_iter().chain(plugins) {
+            closing.await;
+        }
+    };
+    Shutdown::new()
+        .stage("stop", STAGE_TIMEOUT, async {
+            tokio::join!(services, inner.supervisor.stop(STOP_TIMEOUT));
+        })
+        .stage("release", CLOSE_TIMEOUT, release(inner))
+        .run()
+        .await;
+    close(inner);
+}
+
+/// Frees the port and the data directory, because the application may start a new node while it still holds handles of
+/// this one. If the disk hangs, the directory stays locked.
+fn release(inner: &Inner) -> BoxFuture<'_, ()> {
+    boxed(async move {
+        release_socket(inner);
+        inner.core.durable.close().await;
+        inner.groups.close_stores().await;
+        if let Some(data) = &inner.data {
+            data.unlock();
+        }
+    })
+}
+
+fn release_socket(inner: &Inner) {
+    if let Some(quic) = inner.core.transport.as_quic() {
+        quic.release_socket();
+    }
+}
+
+/// Ends all handles, even if the tasks that normally do so have not run to their end.
+fn close(inner: &Inner) {
+    release_socket(inner);
+    inner.core.pubsub.close();
+    inner.core.rpc.close();
+    inner.core.durable.abort();
+    inner.discovery.close();
     inner.admin.close();
     inner.closed.cancel();
 }

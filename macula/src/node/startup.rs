@@ -58,6 +58,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::options::StartOptions;
+use super::shutdown::watch_lifetime;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, ConfigLedger, Origin};
 use crate::data_dir::upgrade::is_confirmed;
@@ -87,9 +88,6 @@ const BOOK_NODES_MAX: usize = 65_536;
 /// Number of consecutive ports that are tried if none is configured.
 const PORTS_TRIED: u16 = 100;
 
-/// Time allowed for tasks to stop when a node on a shared runtime is dropped without a shutdown.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Time allowed for the tasks that remain on the runtime after the node has stopped.
 const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -107,23 +105,12 @@ pub(crate) async fn start(config: Config, start_options: StartOptions) -> Result
     is_ready.await.unwrap_or_else(|_| Err(died()))
 }
 
-/// Starts the node on the current runtime. When the last `Node` is dropped without a shutdown, its tasks are
-/// stopped.
+/// Starts the node on the current runtime.
 async fn start_here(config: Config, start_options: StartOptions) -> Result<Node, StartError> {
-    let dropped = CancellationToken::new();
-    let inner = enter_and_open(config, start_options, None, dropped.clone()).await?;
-    let closed = inner.closed.clone();
-    let supervisor = inner.supervisor.clone();
-    tokio::spawn(boxed(async move {
-        tokio::select! {
-            biased;
-            () = dropped.cancelled() => {
-                supervisor.stop(STOP_TIMEOUT).await;
-            }
-            () = closed.cancelled() => {}
-        }
-    }));
-    Ok(Node::from_inner(inner))
+    let runtime = Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+    let node = Node::from_inner(enter_and_open(config, start_options, None).await?);
+    runtime.spawn(watch_lifetime(&node));
+    Ok(node)
 }
 
 fn run_thread(
@@ -141,17 +128,13 @@ fn run_thread(
         }
     };
     runtime.block_on(async {
-        // Cancelled when the last `Node` is dropped.
-        let dropped = CancellationToken::new();
-        match enter_and_open(config, start_options, handlers_on, dropped.clone()).await {
+        match enter_and_open(config, start_options, handlers_on).await {
             Ok(inner) => {
-                let closed = inner.closed.clone();
-                if ready.send(Ok(Node::from_inner(inner))).is_ok() {
-                    tokio::select! {
-                        () = closed.cancelled() => {}
-                        () = dropped.cancelled() => {}
-                    }
-                }
+                let node = Node::from_inner(inner);
+                let lifetime = watch_lifetime(&node);
+                // If the caller has stopped waiting, this drops the node, which then stops.
+                drop(ready.send(Ok(node)));
+                lifetime.await;
             }
             Err(error) => {
                 let _ = ready.send(Err(error));
@@ -166,7 +149,6 @@ async fn enter_and_open(
     config: Config,
     start_options: StartOptions,
     handlers_on: Option<Handle>,
-    dropped: CancellationToken,
 ) -> Result<Inner, StartError> {
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let base_dirs = BaseDirs::from_environment();
@@ -184,7 +166,7 @@ async fn enter_and_open(
     }
     let entered = enrolment::enter(config, data.as_ref()).await;
     entered.map_err(|error| blame_saved_values(ledger.clone(), error))?;
-    let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on, dropped)
+    let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on)
         .map_err(|error| blame_saved_values(ledger, error))?;
     let is_migrating = inner.core.scope.as_ref().is_some_and(|scope| scope.is_migrating());
     boxed(inner.core.durable.follow_scope(is_migrating)).await;
@@ -201,7 +183,6 @@ fn open(
     base_dirs: &BaseDirs,
     data: Option<DataDir>,
     handlers_on: Option<Handle>,
-    dropped: CancellationToken,
 ) -> Result<Inner, StartError> {
     let mut config = ledger.next.clone();
     let clock = Arc::new(TokioClock::default());
@@ -331,7 +312,7 @@ fn open(
         usage: Arc::default(),
         runtime: Handle::current(),
         closed: CancellationToken::new(),
-        dropped,
+        dropped: CancellationToken::new(),
         shutdown: tokio::sync::Mutex::new(()),
         departure: Default::default(),
     };

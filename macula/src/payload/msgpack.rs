@@ -1,10 +1,11 @@
 //! MessagePack payloads.
 
 use bytes::Bytes;
+use macula_rpc::IntoRequestPayload;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::payload::{CodecError, FromPayload, IntoEntry, IntoPayload};
+use crate::payload::{CodecError, FromPayload, IntoEntry, IntoPayload, for_request};
 
 /// MessagePack with named fields, `application/msgpack`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +22,12 @@ impl<T: Serialize> IntoPayload for MsgPack<T> {
         let bytes =
             rmp_serde::to_vec_named(&self.0).map_err(|cause| CodecError::new("MessagePack", cause))?;
         Ok((bytes.into(), "application/msgpack"))
+    }
+}
+
+impl<T: Serialize> IntoRequestPayload for MsgPack<T> {
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+        for_request(self.into_payload())
     }
 }
 

@@ -14,6 +14,7 @@ use macula_pubsub::{Group, MissHandler, Pattern, Scope, SendContext};
 use macula_rpc::{Call, Handler, HandlerError, RegisterOptions, Registration, Reply};
 pub use macula_stream::expiry;
 use macula_stream::{DropReason, DurableSubscription, LossJournal};
+use macula_transport::runtime::anywhere;
 
 use crate::gateway::{HANDOVER_PROCEDURE, SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::wiring::scope::ScopeTag;
@@ -53,13 +54,13 @@ impl Proxy<'_> {
     /// Waits up to `within` for a new node to learn its mesh's policy. Returns `false` if it must not serve clients yet.
     pub async fn knows_policy(self, within: Duration) -> bool {
         let deployed = &self.node.inner.authorization.deployed;
-        !deployed.is_awaited() || deployed.known_within(within).await
+        !deployed.is_awaited() || anywhere(deployed.known_within(within)).await
     }
 
     /// Waits until this node can find the proxies that may have its clients. A node with a scope needs no uplink for that,
     /// and any other has to [arrive](Node::arrived).
     pub async fn site_found(self) {
-        self.node.inner.discovery.site_found().await;
+        anywhere(self.node.inner.discovery.site_found()).await;
     }
 
     /// Returns the Unix time with which this node dates its messages. It follows a peer if the system clock is not trusted.

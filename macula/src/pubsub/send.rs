@@ -65,7 +65,8 @@ pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> A
                 record(&node.inner, &message, Mode { is_acknowledged: true, skips_join, ..Mode::default() })?;
         }
         if !message.is_retained {
-            return send_acknowledged(&node.inner, message, recorded, within).await;
+            let sending = pin!(send_acknowledged(&node.inner, message, recorded, within));
+            return node.inner.closed.run_until_cancelled(sending).await.unwrap_or(Err(Error::Closed));
         }
         let inner = node.inner.clone();
         node.on_node(async move { send_acknowledged(&inner, message, recorded, within).await }).await

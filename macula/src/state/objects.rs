@@ -1,14 +1,18 @@
 //! Typed handles to shared objects and to the fields of maps.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
+use std::fmt;
+use std::future::{poll_fn, ready};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_core::Stream;
 use macula_platform::{Edit, Kind, View};
+use macula_proto::erase::{BoxFuture, FutureSlot, boxed};
 use tokio::sync::watch;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use super::Shared;
 use crate::payload::{CodecError, IntoEntry};
@@ -22,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Reads up to this duration need no pause.
 const FAST_READ: Duration = Duration::from_millis(1);
 
-/// A stream of an object's content after each change, returned by [`Shared::changes`].
+/// A [`Stream`] of an object's content after each change, returned by [`Shared::changes`].
 ///
 /// ```
 /// # #[tokio::main]
@@ -38,15 +42,18 @@ const FAST_READ: Duration = Duration::from_millis(1);
 /// ```
 pub struct Changes<T> {
     changed: watch::Receiver<()>,
-    closed: CancellationToken,
+    /// Completes with `true` after a change, and with `false` once the node has stopped.
+    waiting: FutureSlot<bool>,
     read: Box<dyn Fn() -> T + Send>,
     node: Node,
     not_before: Instant,
 }
 
+macula_proto::opaque_debug!(Changes<T>);
+
 impl<T> Changes<T> {
     pub(super) fn new(changed: watch::Receiver<()>, node: Node, read: Box<dyn Fn() -> T + Send>) -> Self {
-        Self { changed, closed: node.closed(), read, node, not_before: Instant::now() }
+        Self { changed, waiting: FutureSlot::empty(), read, node, not_before: Instant::now() }
     }
 
     /// Waits for a change and returns the new content. The first call returns the current content at once.
@@ -54,30 +61,54 @@ impl<T> Changes<T> {
     ///
     /// If the object takes more than 1 ms to read, the next call first pauses for up to 2 s, and reports all
     /// changes of that time as one.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no change is lost.
     pub async fn next(&mut self) -> Option<T> {
-        let delay = self.not_before.saturating_duration_since(Instant::now());
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl<T> Stream for Changes<T> {
+    type Item = T;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        let Self { changed, waiting, read, node, not_before } = self.get_mut();
+        if !std::task::ready!(waiting.poll(cx, || next_change(node.clone(), changed.clone(), *not_before))) {
+            return Poll::Ready(None);
+        }
+        changed.mark_unchanged();
+        let begun = Instant::now();
+        let value = read();
+        let took = begun.elapsed();
+        if took > FAST_READ {
+            *not_before = Instant::now() + PAUSE_MAX.min(took * PAUSE_FACTOR);
+        }
+        Poll::Ready(Some(value))
+    }
+}
+
+fn next_change(
+    node: Node,
+    mut changed: watch::Receiver<()>,
+    not_before: Instant,
+) -> BoxFuture<'static, bool> {
+    boxed(async move {
+        let delay = not_before.saturating_duration_since(Instant::now());
         if !delay.is_zero() {
-            // Sleep on the node's runtime, because the caller's may have no timers. A shutdown is detected
-            // below.
+            // Sleep on the node's runtime, because the caller's may have no timers. A shutdown is detected below.
             let pause = async move {
                 sleep(delay).await;
                 Ok(())
             };
-            let _ = self.node.on_node(pause).await;
+            let _ = node.on_node(pause).await;
         }
         tokio::select! {
             biased;
-            changed = self.changed.changed() => changed.ok()?,
-            () = self.closed.cancelled() => return None,
+            changed = changed.changed() => changed.is_ok(),
+            () = node.inner.closed.cancelled() => false,
         }
-        let begun = Instant::now();
-        let value = (self.read)();
-        let took = begun.elapsed();
-        if took > FAST_READ {
-            self.not_before = Instant::now() + PAUSE_MAX.min(took * PAUSE_FACTOR);
-        }
-        Some(value)
-    }
+    })
 }
 
 /// Decodes register values and set elements.
@@ -133,6 +164,12 @@ macro_rules! objects {
         $(#[$doc])*
         #[derive(Clone)]
         pub struct $name(ObjectPath);
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}({})", stringify!($name), self.0.shared.id().name)
+            }
+        }
 
         impl $name {
             pub(super) const fn of(shared: Shared) -> Self {

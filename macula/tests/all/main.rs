@@ -9,8 +9,14 @@ mod processes;
 
 mod backlogs;
 mod calls;
+#[cfg(feature = "testing")]
+mod cancellation;
 mod closed_mesh;
 mod examples;
+#[cfg(feature = "coordination")]
+mod executors;
+#[cfg(feature = "coordination")]
+mod first_lines;
 #[cfg(feature = "coordination")]
 mod fleet;
 mod forward;
@@ -19,6 +25,8 @@ mod founding;
 mod health;
 mod hostile;
 mod leader_calls;
+#[cfg(feature = "coordination")]
+mod lifetime;
 #[cfg(feature = "coordination")]
 mod metrics;
 mod network_report;

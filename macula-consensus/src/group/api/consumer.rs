@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::Object;
 use macula_transport::Transport;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::LogStore;
@@ -57,7 +58,7 @@ pub struct Job {
 }
 
 /// Identifies one delivery of an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobReceipt {
     /// The consumer that delivered the entry.
     pub consumer: ConsumerId,
@@ -101,7 +102,9 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// Takes up to `count` entries from a consumer, at least 1 and at most 256. Returns an empty batch if
     /// none is available within `wait`.
     ///
-    /// If the future is dropped or fails, entries that it has taken are redelivered after the timeout.
+    /// # Cancel safety
+    /// This method is not cancel safe. If the future is dropped or fails, entries that it has taken are redelivered after
+    /// the timeout.
     ///
     /// # Errors
     /// [`Refusal::ConsumerUnknown`] if there is no such consumer. Another [`CoordinationError`] if the group

@@ -41,6 +41,7 @@ pub enum LeaseTarget {
 /// A lock or leadership with a session of its own, which only [`renew`](Self::renew) keeps alive.
 ///
 /// The holder may be out of reach, so dropping a lease that was renewed does not release it. It expires instead.
+#[must_use = "the lease expires unless it is renewed"]
 pub struct DelegatedLease<T: Transport, S: LogStore> {
     client: Arc<Client<T, S>>,
     group: Option<GroupId>,
@@ -55,6 +56,8 @@ pub struct DelegatedLease<T: Transport, S: LogStore> {
     permit: Option<OwnedSemaphorePermit>,
     runtime: Handle,
 }
+
+macula_proto::opaque_debug!(DelegatedLease<T: Transport, S: LogStore>);
 
 impl<T: Transport, S: LogStore> DelegatedLease<T, S> {
     pub(crate) async fn acquire(

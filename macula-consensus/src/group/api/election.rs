@@ -50,6 +50,8 @@ pub struct Election<T: Transport, S: LogStore> {
     callbacks: Arc<Mutex<Callbacks>>,
 }
 
+macula_proto::opaque_debug!(Election<T: Transport, S: LogStore>);
+
 #[derive(Default)]
 struct Callbacks {
     last: u64,
@@ -235,8 +237,13 @@ pub struct ElectionChanges<T: Transport, S: LogStore> {
     last: Option<ElectionView>,
 }
 
+macula_proto::opaque_debug!(ElectionChanges<T: Transport, S: LogStore>);
+
 impl<T: Transport, S: LogStore> ElectionChanges<T, S> {
     /// Waits for the view to change. The first call returns the current view immediately.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, no change is lost.
     pub async fn next(&mut self) -> ElectionView {
         loop {
             self.leader.borrow_and_update();

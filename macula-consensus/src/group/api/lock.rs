@@ -34,6 +34,8 @@ pub struct Lock<T: Transport, S: LogStore> {
     client: Arc<Client<T, S>>,
 }
 
+macula_proto::opaque_debug!(Lock<T: Transport, S: LogStore>);
+
 impl<T: Transport, S: LogStore> Clone for Lock<T, S> {
     fn clone(&self) -> Self {
         Self { name: self.name.clone(), client: self.client.clone() }
@@ -217,10 +219,13 @@ impl<T: Transport, S: LogStore> Drop for LockRequest<T, S> {
 /// # Guarantees
 /// For exclusive locks, [`is_held`](Self::is_held) returns `true` on at most one node at a time. As with
 /// elections, work done under the lock should pass [`token`](Self::token) to a resource that checks it.
+#[must_use = "dropping it releases the lock"]
 pub struct LockGuard<T: Transport, S: LogStore> {
     pending: LockRequest<T, S>,
     token: FencingToken,
 }
+
+macula_proto::opaque_debug!(LockGuard<T: Transport, S: LogStore>);
 
 impl<T: Transport, S: LogStore> LockGuard<T, S> {
     /// Returns the fencing token of this grant.

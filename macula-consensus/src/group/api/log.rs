@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_proto::erase::boxed;
 use macula_proto::{Object, UnixMillis};
 use macula_transport::Transport;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::group::api::election::REQUEST_TIMEOUT;
 use crate::group::error::{CoordinationError, Result};
@@ -44,6 +46,8 @@ pub struct Log<T: Transport, S: LogStore> {
     pub(super) client: Arc<Client<T, S>>,
     writer: Arc<Mutex<WriterSlot>>,
 }
+
+macula_proto::opaque_debug!(Log<T: Transport, S: LogStore>);
 
 impl<T: Transport, S: LogStore> Clone for Log<T, S> {
     fn clone(&self) -> Self {
@@ -258,6 +262,8 @@ impl<T: Transport, S: LogStore> Log<T, S> {
             group: None,
             id: None,
             recoveries: None,
+            reading: None,
+            idle_until: None,
         }
     }
 
@@ -349,7 +355,13 @@ pub struct LogTail<T: Transport, S: LogStore> {
     id: Option<LogId>,
     /// The log's recoveries at the last read.
     recoveries: Option<Vec<LogRecovery>>,
+    /// The read in progress and its start, which outlive a cancelled call.
+    reading: Option<(Instant, AbortOnDropHandle<Result<LogPage>>)>,
+    /// Time of the next poll, after a read that found nothing.
+    idle_until: Option<Instant>,
 }
+
+macula_proto::opaque_debug!(LogTail<T: Transport, S: LogStore>);
 
 impl<T: Transport, S: LogStore> LogTail<T, S> {
     /// Returns the offset of the next entry. Persist it to resume after a crash.
@@ -359,6 +371,9 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
 
     /// Waits for the next entry. Entries removed by retention are skipped, which shows as a gap in the
     /// offsets.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If it is dropped before it completes, the next call resumes its read.
     ///
     /// # Errors
     /// [`CoordinationError::LogRewound`], once, if entries that were already returned are gone: after a
@@ -373,7 +388,13 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
                 self.next = LogOffset(entry.offset.0 + 1);
                 return Ok(entry);
             }
-            match self.watch.snapshot().filter(|snapshot| snapshot.ends_before(self.next)) {
+            if let Some(until) = self.idle_until {
+                self.watch.wait(until.saturating_duration_since(Instant::now())).await;
+                self.idle_until = None;
+            }
+            // Taking a snapshot would mark changes as seen that a read in progress may lack.
+            let snapshot = if self.reading.is_none() { self.watch.snapshot() } else { None };
+            match snapshot.filter(|snapshot| snapshot.ends_before(self.next)) {
                 Some(snapshot) => {
                     self.log.check_can_wait()?;
                     self.check_rewound(snapshot.log.as_ref())?;
@@ -381,14 +402,22 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
                 None => self.read_page().await?,
             }
             if self.page.is_empty() {
-                self.watch.wait(POLL_INTERVAL).await;
+                self.idle_until = Some(Instant::now() + POLL_INTERVAL);
             }
         }
     }
 
     async fn read_page(&mut self) -> Result<()> {
-        let at = Instant::now();
-        let LogPage { log, entries } = self.log.read(self.next).await?;
+        let (at, reading) = self.reading.get_or_insert_with(|| {
+            let log = self.log.clone();
+            let from = self.next;
+            (Instant::now(), AbortOnDropHandle::new(tokio::spawn(boxed(async move { log.read(from).await }))))
+        });
+        let at = *at;
+        let read = reading.await;
+        self.reading = None;
+        let LogPage { log, entries } =
+            read.map_err(|cause| CoordinationError::Stopped(cause.to_string()))??;
         self.watch.discard_unless_equal(log.as_ref());
         self.check_rewound(log.as_ref())?;
         self.page = entries.into();

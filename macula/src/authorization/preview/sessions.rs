@@ -31,7 +31,8 @@ impl Operator<'_> {
     pub async fn session_effects(self, policy: &Policy) -> SessionEffects {
         let request = ClientRequest::new(ClientAction::List { subscriptions_max: u32::MAX as usize });
         let listing = async { self.gateway()?.request_clients(None, request).await };
-        let gateways = listing.await.map(|it| it.gateways).unwrap_or_default();
+        let gateways =
+            macula_transport::runtime::anywhere(listing).await.map(|it| it.gateways).unwrap_or_default();
 
         // The backlogs also show the gateways that have been offline for long.
         let mut unchecked = BTreeSet::new();

@@ -226,6 +226,11 @@ impl Discovery {
         self.joiner.settled().await;
     }
 
+    /// Stops joining for good, and releases the callers that wait for [`arrived`](Self::arrived).
+    pub(crate) fn close(&self) {
+        self.joiner.leave();
+    }
+
     /// Like [`arrived`](Self::arrived), but fails after `timeout`. Returns the remaining time.
     pub(crate) async fn arrived_within(&self, timeout: Duration) -> Result<Duration, Error> {
         let started = Instant::now();

@@ -23,6 +23,7 @@ use macula_proto::{Clock, NodeId, SystemClock, UnixMillis};
 use macula_stream::Durable;
 use macula_transport::AnyTransport;
 use macula_transport::QuicTransport;
+use macula_transport::runtime::anywhere;
 use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -258,7 +259,7 @@ impl Operator<'_> {
             record.has_resumed = true;
             record.is_confirmed = true;
         };
-        restoration.save(confirm).await.map(|()| was_waiting)
+        anywhere(restoration.save(confirm)).await.map(|()| was_waiting)
     }
 
     /// Lets a restored node stop waiting for its clock to reach the time of the backup, and returns whether it was waiting.
@@ -270,7 +271,7 @@ impl Operator<'_> {
     /// The system's error if the decision cannot be saved.
     pub async fn trust_clock_after_restore(self) -> io::Result<bool> {
         match &self.node.inner.restoration {
-            Some(restoration) => restoration.trust_clock().await,
+            Some(restoration) => anywhere(restoration.trust_clock()).await,
             None => Ok(false),
         }
     }
