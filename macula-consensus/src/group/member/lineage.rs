@@ -33,8 +33,8 @@ impl fmt::Display for GroupLineage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Stranger => {
-                "two groups were founded in this realm, and groups with logs are never merged. To discard one group \
-                 and all its data, run `macula_ctl raft abandon` on each of its members"
+                "two groups were founded in this realm. If one has no logs, it usually yields within seconds. Otherwise, \
+                 discard one group and all its data by running `macula_ctl raft abandon` on each of its members"
             }
             Self::Older => {
                 "the group was recovered from a lost quorum, and that node still belongs to the old one. \
