@@ -17,7 +17,8 @@ impl Tally {
         let line = without_escapes(line);
         let of_nextest =
             line.trim_start().strip_prefix("Summary [").and_then(|summary| summary.split_once("run: "));
-        let (_, counts) = of_nextest.or_else(|| line.split_once("test result: "))?;
+        // nextest indents the output of a failed test, which ends with a summary of its own.
+        let counts = of_nextest.map(|(_, counts)| counts).or_else(|| line.strip_prefix("test result: "))?;
         let words = counts.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
         let mut tally = Self::default();
         for pair in words.collect::<Vec<_>>().windows(2) {
@@ -153,9 +154,15 @@ mod tests {
 
     #[test]
     fn other_lines_are_not_summaries() {
-        for line in
-            ["", "running 3 tests", "test a ... ok", "Summary of the weather: 3 passed", "error: test failed"]
-        {
+        let captured = "    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured; 388 filtered out";
+        for line in [
+            captured,
+            "",
+            "running 3 tests",
+            "test a ... ok",
+            "Summary of the weather: 3 passed",
+            "error: test failed",
+        ] {
             assert_eq!(Tally::of_line(line), None, "{line}");
         }
     }
