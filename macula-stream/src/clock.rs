@@ -17,6 +17,8 @@ use crate::timeline::{
 const STEP_MIN_MS: u64 = 10_000;
 /// Number of milliseconds by which two clocks must differ for one of them to count as wrong.
 const SKEW_MIN_MS: u64 = 30_000;
+/// Time that the clock reading in a digest is assumed to take at most to arrive.
+const DIGEST_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// A node's clock, compared with those of the connected peers that trust theirs.
 #[derive(Clone, Copy)]
@@ -66,6 +68,8 @@ struct PeerClocks {
     leads: BTreeMap<NodeId, i64>,
     /// The peer whose clock was compared last.
     source: Option<NodeId>,
+    /// The peer that can withdraw the confirmation of this node's clock.
+    witness: Option<NodeId>,
     /// Milliseconds by which the system clock was ahead of the timer at the last reading.
     wall_lead: i64,
     /// Whether the system clock has been set since the peers were last told.
@@ -75,10 +79,10 @@ struct PeerClocks {
 }
 
 impl PeerClocks {
-    /// Records that a peer's reading, which has taken up to `delay` to arrive, is `timer_lead` milliseconds ahead of the timer.
-    fn record(&mut self, peer: NodeId, timer_lead: i64, delay: Duration) {
-        let low = timer_lead.saturating_sub(self.wall_lead);
-        let high = low.saturating_add_unsigned(delay.as_millis() as u64);
+    fn record(&mut self, peer: NodeId, clock: PeerClock) {
+        let (low, high) = clock.leads();
+        let low = low.saturating_sub(self.wall_lead);
+        let high = high.saturating_sub(self.wall_lead);
         let lead = self.leads.entry(peer).or_default();
         if lead.abs_diff((*lead).clamp(low, high)) >= TOLERANCE_MS.unsigned_abs() {
             *lead = low;
@@ -135,34 +139,53 @@ impl MessageClock {
         timeline.reference(timer).unwrap_or_default().0
     }
 
-    /// Compares clocks with a peer, whose [reference](Self::reference) has taken up to `delay` to arrive.
-    pub(crate) fn compare(&self, peer: NodeId, reference: u64, delay: Duration) -> Option<PeerClock> {
-        let (mut timeline, timer) = self.advance();
+    /// Interprets a peer's [reference](Self::reference) in the reply to a request that was sent `round_trip` ago.
+    pub(crate) fn read_reply(&self, reference: u64, round_trip: Duration) -> Option<PeerClock> {
+        (reference > 0).then(|| PeerClock::replied(self.timer.unix(), UnixMillis(reference), round_trip))
+    }
+
+    /// Interprets the reference in a digest, whose delay is unknown.
+    pub(crate) fn read_digest(&self, reference: u64) -> Option<PeerClock> {
+        (reference > 0).then(|| PeerClock::new(self.timer.unix(), UnixMillis(reference), DIGEST_DELAY_MAX))
+    }
+
+    /// Lets a peer withdraw the confirmation of this node's clock, even if another one has given it.
+    pub(crate) fn defer_to(&self, peer: NodeId) {
+        self.peers.lock().witness = Some(peer);
+    }
+
+    /// Compares clocks with a peer. `None` means that it does not trust its own.
+    pub(crate) fn compare(&self, peer: NodeId, clock: Option<PeerClock>) {
+        let (mut timeline, _) = self.advance();
         let mut peers = self.peers();
-        if reference == 0 {
+        let Some(clock) = clock else {
             if peers.leads.remove(&peer).is_some() && peers.source == Some(peer) {
                 timeline.withdraw_confirmation();
             }
-            return None;
-        }
-        peers.record(peer, difference(UnixMillis(reference), timer), delay);
+            return;
+        };
+        peers.record(peer, clock);
         peers.source = Some(peer);
-        Some(timeline.compare(timer, UnixMillis(reference), delay))
+        if peers.witness == Some(peer) {
+            timeline.reconsider(clock);
+        }
+        if !timeline.is_confirmed() {
+            peers.witness = Some(peer);
+        }
+        timeline.compare(clock);
     }
 
     /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so.
-    pub(crate) fn observe(&self, peer: NodeId, reference: u64, delay: Duration) -> Option<PeerClock> {
-        {
-            let (timeline, timer) = self.advance();
+    pub(crate) fn observe(&self, peer: NodeId, clock: Option<PeerClock>) {
+        if let Some(clock) = clock {
+            let (timeline, _) = self.advance();
             let mut peers = self.peers();
             let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
-            let clock = PeerClock::new(timer, UnixMillis(reference), delay);
-            if reference > 0 && has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock) {
-                peers.record(peer, difference(UnixMillis(reference), timer), delay);
-                return Some(clock);
+            if has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock) {
+                return peers.record(peer, clock);
             }
         }
-        self.compare(peer, reference, delay)
+        self.compare(peer, clock);
     }
 
     /// Returns the milliseconds by which a peer's trusted clock is ahead. The value changes only if a clock does.

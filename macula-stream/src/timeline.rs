@@ -14,6 +14,8 @@ use prost::Message;
 pub(crate) const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
 /// Difference in milliseconds up to which two clocks agree.
 pub(crate) const TOLERANCE_MS: i64 = 2_000;
+/// Time that a peer's reading may take to arrive and still confirm a clock.
+pub(crate) const CONFIRMATION_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Number of milliseconds by which a clock may go back across a restart and still be trusted.
 const SETBACK_MAX_MS: u64 = 60_000;
 /// Number of periods that are remembered. The entries of earlier ones have uncertain times.
@@ -53,6 +55,10 @@ pub(crate) struct Reading {
 pub(crate) struct PeerClock {
     low: i64,
     high: i64,
+    /// The peer's reading.
+    read_at: UnixMillis,
+    /// Whether that is known to have been held up on its way.
+    is_stale: bool,
 }
 
 /// The node for which an entry is dated.
@@ -79,6 +85,9 @@ struct Period {
     /// Whether the correction agrees with a peer's trusted clock.
     #[prost(bool, tag = "5")]
     is_confirmed: bool,
+    /// Whether a peer's trusted clock disagrees with it, and none confirms it.
+    #[prost(bool, tag = "6")]
+    is_disputed: bool,
 }
 
 #[derive(Message)]
@@ -101,8 +110,6 @@ pub(crate) struct Timeline {
     trust: ClockTrust,
     /// Whether the system clock showed a possible time at the start of the run, or when it was last set.
     is_plausible: bool,
-    /// Whether a peer's trusted clock disagrees with this node's.
-    is_disputed: bool,
 }
 
 impl Timeline {
@@ -115,9 +122,10 @@ impl Timeline {
             wall_lead: 0,
             trust,
             is_plausible: false,
-            is_disputed: false,
         };
         timeline.follow_wall_clock(now, written_at.saturating_sub(SETBACK_MAX_MS));
+        // A restart does not correct a clock.
+        timeline.current.is_disputed = timeline.past.last().is_some_and(|period| period.is_disputed);
         timeline
     }
 
@@ -143,7 +151,7 @@ impl Timeline {
         self.wall_lead = difference(now.wall, now.timer);
         self.current.correction = self.wall_lead;
         self.is_plausible = now.wall.0 >= passed.max(PLAUSIBLE_MIN);
-        self.is_disputed = false;
+        self.current.is_disputed = false;
         self.set_trust(self.trust);
     }
 
@@ -153,26 +161,38 @@ impl Timeline {
             trust == ClockTrust::Always || (trust == ClockTrust::Likely && self.is_plausible);
     }
 
-    /// Compares clocks with a peer, which has read `theirs` up to `delay` before this node has read `timer`.
-    pub(crate) fn compare(&mut self, timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> PeerClock {
-        let peer = PeerClock::new(timer, theirs, delay);
+    /// Compares clocks with a peer.
+    pub(crate) fn compare(&mut self, peer: PeerClock) {
         if self.is_vindicated_by(peer) {
             self.current.correction = self.wall_lead;
             self.current.is_trusted = true;
         }
         if !self.current.is_trusted && !peer.agrees_with(self.current) {
             self.current.correction = peer.low;
+            self.current.is_confirmed = false;
         }
-        self.is_disputed = !peer.agrees_with(self.current);
-        self.current.is_confirmed |= !self.is_disputed;
-        peer
+        if peer.confirms(self.current) {
+            self.current.is_confirmed = true;
+            self.current.is_disputed = false;
+        } else if !peer.agrees_with(self.current) {
+            self.current.is_disputed = !self.current.is_confirmed;
+        }
+    }
+
+    /// Withdraws the confirmation if the peer that has given it now disagrees. Both clocks may have been wrong.
+    pub(crate) fn reconsider(&mut self, peer: PeerClock) {
+        self.current.is_confirmed &= peer.agrees_with(self.current);
+    }
+
+    pub(crate) const fn is_confirmed(&self) -> bool {
+        self.current.is_confirmed
     }
 
     /// Returns whether a clock that seemed to have fallen back was right, and the last run's was ahead.
     pub(crate) fn is_vindicated_by(&self, peer: PeerClock) -> bool {
         self.trust == ClockTrust::Likely
             && !self.current.is_trusted
-            && peer.agrees_with(Period { correction: self.wall_lead, ..self.current })
+            && peer.confirms(Period { correction: self.wall_lead, ..self.current })
     }
 
     /// Returns whether the current time comes from a peer's clock.
@@ -182,7 +202,7 @@ impl Timeline {
 
     /// Stops relying on the peer that has confirmed the time, because it no longer trusts its own clock.
     pub(crate) fn withdraw_confirmation(&mut self) {
-        self.is_disputed = false;
+        self.current.is_disputed = false;
         if !self.current.is_trusted {
             self.current.is_confirmed = false;
             if self.is_plausible {
@@ -213,15 +233,20 @@ impl Timeline {
         match recipient {
             // Another peer's clock is no better than the recipient's.
             Recipient::Peer(Some(peer)) if is_borrowed && !peer.agrees_with(*period) => peer.date(timer),
-            _ if period.is_confirmed || (period.is_trusted && self.trust == ClockTrust::Always) => {
-                PublicationTime::certain(at)
+            _ if period.is_trusted && self.trust == ClockTrust::Always => PublicationTime::certain(at),
+            // The clock that has confirmed an earlier run was ahead.
+            Recipient::Peer(Some(peer)) if run != self.current.run && peer.is_before(at) => {
+                PublicationTime::uncertain(at)
             }
+            _ if period.is_confirmed => PublicationTime::certain(at),
             // The timer of an earlier run can no longer be compared.
             Recipient::Peer(_) if run != self.current.run => PublicationTime::uncertain(at),
-            Recipient::Peer(Some(peer)) if peer.agrees_with(*period) => PublicationTime::certain(at),
-            Recipient::Peer(Some(peer)) => peer.date(timer),
-            _ if period.is_trusted && !self.is_disputed => PublicationTime::certain(at),
-            Recipient::Peer(None) | Recipient::Local => PublicationTime::uncertain(at),
+            Recipient::Peer(Some(peer)) if peer.confirms(*period) => PublicationTime::certain(at),
+            Recipient::Peer(Some(peer)) if !peer.agrees_with(*period) => peer.date(timer),
+            _ if period.is_trusted && !period.is_disputed && !self.current.is_disputed => {
+                PublicationTime::certain(at)
+            }
+            Recipient::Peer(_) | Recipient::Local => PublicationTime::uncertain(at),
         }
     }
 
@@ -274,7 +299,30 @@ impl PeerClock {
     /// Describes a peer that has read `theirs` up to `delay` before this node has read `timer`.
     pub(crate) fn new(timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> Self {
         let low = difference(theirs, timer);
-        Self { low, high: low.saturating_add_unsigned(delay.as_millis() as u64) }
+        let high = low.saturating_add_unsigned(delay.as_millis() as u64);
+        Self { low, high, read_at: theirs, is_stale: false }
+    }
+
+    /// Like [`new`](Self::new), for the reply to a request that was sent `round_trip` ago.
+    pub(crate) fn replied(timer: UnixMillis, theirs: UnixMillis, round_trip: Duration) -> Self {
+        Self { is_stale: round_trip > CONFIRMATION_DELAY_MAX, ..Self::new(timer, theirs, round_trip) }
+    }
+
+    /// Returns the milliseconds by which the peer's clock is at least and at most ahead of the timer.
+    pub(crate) const fn leads(self) -> (i64, i64) {
+        (self.low, self.high)
+    }
+
+    /// Returns whether a time was still in the peer's future.
+    const fn is_before(self, time: UnixMillis) -> bool {
+        difference(time, self.read_at) > self.high.saturating_sub(self.low).saturating_add(TOLERANCE_MS)
+    }
+
+    /// Returns whether the clocks agree without the assumption of a long delay.
+    fn confirms(self, period: Period) -> bool {
+        let prompt = Self { high: self.high.min(self.low.saturating_add(TOLERANCE_MS / 2)), ..self };
+        // A correction that was taken from a stale reading matches it, but proves nothing.
+        prompt.agrees_with(period) && !(self.is_stale && period.correction == self.low)
     }
 
     fn date(self, timer: UnixMillis) -> PublicationTime {
@@ -309,7 +357,9 @@ mod tests {
     }
 
     fn meet(timeline: &mut Timeline, timer: u64, theirs: u64) -> Recipient {
-        Recipient::Peer(Some(timeline.compare(UnixMillis(timer), UnixMillis(theirs), Duration::ZERO)))
+        let peer = PeerClock::new(UnixMillis(timer), UnixMillis(theirs), Duration::ZERO);
+        timeline.compare(peer);
+        Recipient::Peer(Some(peer))
     }
 
     /// Returns the time of an entry of the first run, as an error if it is uncertain.
@@ -400,8 +450,29 @@ mod tests {
     #[test]
     fn a_slow_reply_is_no_disagreement() {
         let mut timeline = start(NOW, Likely);
-        let peer = timeline.compare(UnixMillis(NOW + 20_000), UnixMillis(NOW), Duration::from_secs(20));
+        let peer = PeerClock::replied(UnixMillis(NOW + 20_000), UnixMillis(NOW), Duration::from_secs(20));
+        timeline.compare(peer);
         assert_eq!(date(&timeline, NOW, Recipient::Peer(Some(peer))), Ok(NOW));
+    }
+
+    #[test]
+    fn a_slow_reply_confirms_neither_a_clock_nor_a_time_that_was_taken_from_it() {
+        for wall in [0, NOW + 20_000] {
+            let mut timeline = start(wall, Unknown);
+            let peer = PeerClock::replied(UnixMillis(wall), UnixMillis(NOW), Duration::from_secs(20));
+            timeline.compare(peer);
+            assert!(date(&timeline, wall, Recipient::Peer(Some(peer))).is_err());
+            let peer = meet(&mut timeline, wall, NOW);
+            assert_eq!(date(&timeline, wall, peer), Ok(NOW));
+        }
+    }
+
+    #[test]
+    fn a_correction_does_not_make_the_times_of_a_disputed_clock_certain() {
+        let mut timeline = start(NOW + HOUR, Likely);
+        meet(&mut timeline, NOW + HOUR, NOW);
+        timeline.advance(reading(NOW + HOUR + 10, NOW + 10));
+        assert_eq!(date(&timeline, NOW + HOUR, Recipient::Local), Err(NOW + HOUR));
     }
 
     #[test]

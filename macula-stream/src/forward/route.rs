@@ -28,6 +28,8 @@ pub(super) struct Route {
     pub(super) recipient: Recipient,
     /// The start of the stream, from which its receiver measures the time in transit.
     pub(super) opened_at: Instant,
+    /// Whether the invitation has taken too long for a precise comparison of the clocks.
+    pub(super) has_stale_clock: bool,
     reader: ReaderId,
     /// The reader's own queue, unless that belongs to this node's proxy.
     own: Option<Source>,
@@ -101,6 +103,7 @@ impl Route {
             open,
             recipient: Recipient::Local,
             opened_at: Instant::now(),
+            has_stale_clock: false,
             reader: id,
             own,
             inherited,

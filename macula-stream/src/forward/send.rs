@@ -24,7 +24,7 @@ use crate::boundary::Side;
 use crate::message::may_expire;
 use crate::service::Shared;
 use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
-use crate::timeline::Recipient;
+use crate::timeline::{CONFIRMATION_DELAY_MAX, Recipient};
 
 /// Maximum number of unacknowledged bytes per subscription.
 const WINDOW_BYTES: usize = 4 * 1024 * 1024;
@@ -46,6 +46,8 @@ const REFUSED_DELAY: Duration = Duration::from_secs(5);
 /// Delay of an invitation beyond which a stream is opened once more. The receiver measures times in transit from the first
 /// frame, and would underestimate them if that was held up.
 const OPENING_DELAY_MAX: Duration = Duration::from_secs(2);
+/// Time after which a stream is opened again if its invitation was too slow to compare the clocks.
+const STALE_CLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum age, in milliseconds, at which a batch is compressed. Newer batches are latency-sensitive live traffic.
@@ -189,17 +191,24 @@ impl<T: Transport> Forwarder<T> {
             _ => Bytes::new(),
         };
         let open = Frame::new(FrameKind::DURABLE_OPEN, &route.open, payload)?;
-        let opened = Instant::now();
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
         let clock = &self.shared.message_clock;
-        route.recipient = Recipient::Peer(match self.shared.matcher.boundary.side_of(&route.node) {
+        let theirs = clock.read_reply(unix_ms, route.opened_at.elapsed());
+        route.recipient = Recipient::Peer(theirs);
+        route.has_stale_clock = route.opened_at.elapsed() > CONFIRMATION_DELAY_MAX;
+        let boundary = &self.shared.matcher.boundary;
+        if boundary.side_of(&route.node) == Side::Scope {
             // Another board of the site must not replace the server's clock.
-            Side::Scope => clock.observe(route.node, unix_ms, opened.elapsed()),
-            Side::Mesh => clock.compare(route.node, unix_ms, opened.elapsed()),
-        });
+            clock.observe(route.node, theirs);
+        } else {
+            if boundary.0.is_some() {
+                clock.defer_to(route.node);
+            }
+            clock.compare(route.node, theirs);
+        }
         self.read_stored(route, &invitation).await?;
         self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
         *is_reopened = !*is_reopened && route.opened_at.elapsed() > OPENING_DELAY_MAX;
@@ -248,7 +257,8 @@ impl<T: Transport> Forwarder<T> {
                 false => Vec::new(),
             };
             // Entries are dated by the clock that the peer had when the stream began.
-            let is_same_clock = self.shared.message_clock.lead_of(&route.node) == clock_lead;
+            let is_same_clock = self.shared.message_clock.lead_of(&route.node) == clock_lead
+                && !(route.has_stale_clock && route.opened_at.elapsed() > STALE_CLOCK_TIMEOUT);
             let is_current = is_same_clock && route.is_current(&self.shared.store.ledger());
             if rights.refresh(&self.shared, self.reader).is_err() || !is_current {
                 break;

@@ -35,13 +35,14 @@ use super::table::{BUCKETS, Buckets, Table, TableView, Versions};
 use crate::boundary::Side;
 use crate::forward::SessionError;
 use crate::service::Shared;
+use crate::timeline::CONFIRMATION_DELAY_MAX;
 
 /// How long to wait for peers to acknowledge this node's own announcement.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for downstream peers before acknowledging a forwarded push.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Time that the clock reading in a digest is assumed to take at most to arrive.
-const DIGEST_DELAY_MAX: Duration = Duration::from_secs(10);
+/// Maximum number of times that a comparison is repeated because it was slow.
+const SLOW_REPEATS_MAX: u32 = 3;
 /// Timeout for one push or comparison.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Delays between failed comparisons.
@@ -185,11 +186,20 @@ impl<T: Transport> Gossip<T> {
 
     async fn compare_until_done(self, id: NodeId) {
         let mut delay = BACKOFF.min;
+        let mut repeats = 0;
         while self.transport.is_connected(&id) {
+            let begun = Instant::now();
             match timeout(EXCHANGE_TIMEOUT, self.compare(id)).await {
                 Ok(Ok(())) => {
                     self.state.first_comparison.send_replace(FirstComparison::Done);
-                    break;
+                    // The peer cannot tell that the time in the digest was held up, and may have adopted it.
+                    let is_stale =
+                        begun.elapsed() > CONFIRMATION_DELAY_MAX && self.shared.message_clock.reference() > 0;
+                    if !is_stale || repeats == SLOW_REPEATS_MAX {
+                        break;
+                    }
+                    repeats += 1;
+                    continue;
                 }
                 failed => {
                     tracing::debug!(peer = %id.short(), ?failed, "could not compare durable subscriptions");
@@ -271,7 +281,8 @@ impl<T: Transport> Gossip<T> {
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
-            self.shared.message_clock.observe(from, theirs.unix_ms, DIGEST_DELAY_MAX);
+            let clock = &self.shared.message_clock;
+            clock.observe(from, clock.read_digest(theirs.unix_ms));
             if theirs.is_restored {
                 self.shared.store.ledger().restored_peers.insert(from);
             }

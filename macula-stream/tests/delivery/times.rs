@@ -12,6 +12,7 @@ use macula_pubsub::{Message, Payload, Scope, ScopeRules};
 use macula_stream::expiry::{self, LIFETIME};
 use macula_stream::{ClockTrust, Delivery, DurableSubscription, WallClock};
 use macula_testkit::in_time;
+use macula_transport::memory::Faults;
 use tokio::time::{Instant, sleep};
 
 use crate::mesh::{Mesh, id, options, publish, record, subscribe};
@@ -191,4 +192,87 @@ async fn a_board_keeps_the_time_of_its_server_when_it_meets_a_wrong_clock() {
     }
     let time = mesh.node(2).now();
     assert!(!time.is_uncertain && time.at.0.abs_diff(NOW) < 10_000, "{time:?}");
+}
+
+/// Starts a server with the subscription `archive` and a board, and connects them.
+async fn server_and_board(
+    server: &Arc<RunningClock>,
+    board: &Arc<RunningClock>,
+) -> (Mesh, DurableSubscription) {
+    let mut mesh = Mesh::new(1);
+    mesh.wall_clock = Some(server.clone());
+    let archive = subscribe(&mesh.start(1), "archive", "meter").await;
+    mesh.wall_clock = Some(board.clone());
+    mesh.start(2);
+    mesh.connect(2, 1).await;
+    sleep(Duration::from_secs(1)).await;
+    (mesh, archive)
+}
+
+async fn is_reading_uncertain(mesh: &Mesh, archive: &mut DurableSubscription) -> bool {
+    publish(mesh.node(2), "meter", "21.5").await.unwrap();
+    next(archive).await.time.unwrap().is_uncertain
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrected_server_no_longer_confirms_a_clock_that_was_as_wrong() {
+    let [server, board] = [(); 2].map(|()| clock(NOW + 20_000, ClockTrust::Likely));
+    let (mesh, mut archive) = server_and_board(&server, &board).await;
+    assert!(!is_reading_uncertain(&mesh, &mut archive).await);
+    server.start_ms.store(NOW, Relaxed);
+    sleep(Duration::from_secs(5)).await;
+    assert!(is_reading_uncertain(&mesh, &mut archive).await);
+    board.start_ms.store(NOW, Relaxed);
+    assert!(!is_reading_uncertain(&mesh, &mut archive).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_comparison_that_may_have_been_slow_confirms_no_clock() {
+    let [server, board] = [NOW, NOW + 8_000].map(|start| clock(start, ClockTrust::Likely));
+    let (mesh, mut archive) = server_and_board(&server, &board).await;
+    assert!(is_reading_uncertain(&mesh, &mut archive).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_does_not_settle_a_dispute() {
+    let [server, board] = [NOW, NOW + 20_000].map(|start| clock(start, ClockTrust::Likely));
+    let (mut mesh, mut archive) = server_and_board(&server, &board).await;
+    assert!(is_reading_uncertain(&mesh, &mut archive).await);
+    archive.commit().await.unwrap();
+    sleep(Duration::from_secs(90)).await;
+    mesh.cut_power(2).await;
+    assert!(mesh.start(2).now().is_uncertain);
+
+    mesh.cut_power(2).await;
+    board.start_ms.store(NOW, Relaxed);
+    mesh.start(2);
+    mesh.connect(2, 1).await;
+    assert!(!is_reading_uncertain(&mesh, &mut archive).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_time_that_was_held_up_on_its_way_is_sent_again() {
+    let server = clock(NOW - HOUR, ClockTrust::Likely);
+    let (mesh, _archive) = server_and_board(&server, &clock(0, ClockTrust::Unknown)).await;
+    mesh.network.set_faults(Faults { latency: Duration::from_secs(20), ..Faults::lan() });
+    server.start_ms.store(NOW, Relaxed);
+    sleep(Duration::from_secs(3)).await;
+    mesh.network.set_faults(Faults::lan());
+    sleep(Duration::from_secs(60)).await;
+    let time = mesh.node(2).now();
+    assert!(!time.is_uncertain && time.at.0.abs_diff(server.now().0) < 1_000, "{time:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reading_from_before_a_restart_is_uncertain_if_it_is_dated_in_the_future() {
+    let server = clock(NOW + HOUR, ClockTrust::Likely);
+    let (mut mesh, mut archive) = server_and_board(&server, &clock(0, ClockTrust::Unknown)).await;
+    mesh.network.partition(id(1), id(2));
+    publish(mesh.node(2), "meter", "21.5").await.unwrap();
+    mesh.cut_power(2).await;
+    server.start_ms.store(NOW, Relaxed);
+    mesh.network.heal_all();
+    mesh.start(2);
+    mesh.connect(2, 1).await;
+    assert!(next(&mut archive).await.time.unwrap().is_uncertain);
 }
