@@ -27,6 +27,7 @@ def build(release: Release) -> tuple[str, bytes]:
         File("usr/share/doc/macula/NEWS.gz", compressed(release.text("CHANGELOG.md"))),
         File("usr/share/doc/macula/changelog.gz", compressed(changelog(release).encode())),
         File("usr/share/doc/macula/copyright", (debian / "copyright").read_bytes()),
+        program("usr/share/macula/discovery.py", (debian / "discovery.py").read_bytes()),
         program("usr/share/macula/upgrade-sites", (debian / "upgrade-sites").read_bytes()),
     ]
     files += [
@@ -58,6 +59,7 @@ Section: net
 Priority: optional
 Installed-Size: {-(-size // 1024)}
 Depends: passwd
+Suggests: mosquitto-clients, python3
 Built-Using: glibc (= {release.libc})
 Description: {SUMMARY}
 {description}

@@ -83,6 +83,7 @@ def test_debian_package_has_service_and_conffiles(release: Release) -> None:
         "./usr/share/doc/macula/changelog.gz",
         "./usr/share/doc/macula/copyright",
         "./usr/share/fish/vendor_completions.d/macula_ctl.fish",
+        "./usr/share/macula/discovery.py",
         "./usr/share/macula/upgrade-sites",
         "./usr/share/man/man1/macula_ctl-start.1.gz",
         "./usr/share/man/man1/macula_ctl.1.gz",

@@ -11,7 +11,7 @@ use crate::web;
 
 /// Programs and privileges that some tests need. Such a test has `needs_NAME` in its name and fails without it, so it
 /// is filtered out and counted as skipped if the requirement is not met.
-const TEST_REQUIREMENTS: [&str; 5] = ["curl", "mosquitto", "openssl", "promtool", "root"];
+const TEST_REQUIREMENTS: [&str; 6] = ["curl", "mosquitto", "openssl", "promtool", "python3", "root"];
 
 /// A test suite in another language. It returns its test counts even if it fails.
 type Suite = fn(&Path) -> (Result<(), String>, Tally);

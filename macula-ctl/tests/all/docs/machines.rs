@@ -30,7 +30,7 @@ const SERVER: &str = "server";
 const SITE: &str = "van";
 
 #[test]
-fn daily_work_needs_mosquitto() {
+fn daily_work_needs_mosquitto_needs_python3() {
     Fleet::follow(&DAILY_WORK);
 }
 
@@ -86,7 +86,7 @@ impl Fleet {
         let name = step.machine.expect("each prompt names a machine");
         match step.command.split(' ').collect::<Vec<_>>()[..] {
             ["apt", "install", "./macula_*.deb", ..] => self.install(name),
-            ["apt", "install", "mosquitto-clients"] => {}
+            ["apt", "install", "mosquitto-clients" | "python3"] => {}
             ["systemctl", "start", "macula"] => self.start(name),
             ["systemctl", "stop", "macula"] => self.stop(name),
             ["systemctl", "restart", "macula"] => {
@@ -158,6 +158,10 @@ impl Fleet {
             .replace("scp root@hub.example.org:", &format!("cp {server_home}/"))
             .replace("hub.example.org", address)
             .replace("hub2.example.org", address)
+            .replace(
+                "/usr/share/macula/",
+                concat!("python3 ", env!("CARGO_MANIFEST_DIR"), "/../xtask/dist/debian/"),
+            )
             .replace("/etc/macula", "~")
             .replace("/var/lib/macula", "~/.local/state/macula")
             .replace("/var/backups/macula", self.backups.path().to_str().unwrap())
