@@ -184,6 +184,13 @@ impl Exchanges {
         }
     }
 
+    /// Makes the retransmission of a message count as unpublished. It keeps its id.
+    pub(super) fn reopen(&mut self, packet: u16) {
+        if let Some(stage) = self.under_way.get_mut(&packet).filter(|stage| !stage.is_current) {
+            stage.is_published = false;
+        }
+    }
+
     /// Marks a message as published. Returns its packet identifier, unless it was already marked or the identifier has
     /// been reused.
     pub(super) fn published(&mut self, exchange: &Exchange) -> Option<u16> {

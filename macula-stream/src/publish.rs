@@ -170,6 +170,9 @@ impl Shared {
             _ => true,
         });
         let is_repeated = readers.len() < matched;
+        if message.is_acknowledged && dropped > 0 {
+            ordinals.extend(displaced_proxies(&ledger, &readers, bytes));
+        }
         let now = self.message_clock.stamp(&mut ledger);
         let mut tracker = self.series.lock();
         let series = tracker.list(&series_ids, ledger.next_index());
@@ -216,16 +219,17 @@ impl Shared {
             true => PROMPT,
             false => CONFIRMATION_TIMEOUT,
         };
+        let run = ledger.run();
         drop(ledger);
         self.store.wake_writer();
         self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
         ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
-        let position = match entry.as_ref().filter(|_| !ordinals.is_empty()) {
-            Some(entry) => {
-                position::with_series(position::encode(entry.run, entry.index, &ordinals), &series)
-            }
+        let position = match &entry {
+            _ if ordinals.is_empty() => Bytes::new(),
+            Some(entry) => position::with_series(position::encode(run, entry.index, &ordinals), &series),
+            None if dropped > 0 => position::encode(run, 0, &ordinals).into(),
             None => Bytes::new(),
         };
         let peers = owners.len();
@@ -444,6 +448,20 @@ fn defer(
         }
         false
     });
+    ordinals
+}
+
+/// Returns the ordinals that keep the live copy of a message from overtaking the backlogs which have no room for it.
+fn displaced_proxies(ledger: &Ledger, readers: &[ReaderId], bytes: usize) -> Vec<(NodeId, u64)> {
+    let mut ordinals = Vec::new();
+    for reader in readers.iter().filter_map(|id| ledger.reader(*id)) {
+        if reader.destination.definition.is_proxy()
+            && !reader.is_expired()
+            && ledger.refusal_of(reader, bytes) == Some(Refusal::Displaced)
+        {
+            ordinals.extend(reader.destination.remote_owner().map(|owner| (owner, 0)));
+        }
+    }
     ordinals
 }
 

@@ -334,6 +334,20 @@ impl Attached {
         self.state().map(|mut state| state.exchanges.begin(packet, dup))
     }
 
+    /// Precedes [`begin`](Self::begin) for a retransmission that has to be published again, under the same id.
+    pub fn reopen(&self, packet: u16) {
+        if let Some(mut state) = self.state() {
+            state.exchanges.reopen(packet);
+        }
+    }
+
+    /// Ends a QoS 2 exchange whose rejection is being sent. The client may then reuse the packet identifier.
+    pub fn rejected(&self, packet: u16) {
+        if let Some(mut state) = self.state() {
+            state.end_exchange(packet);
+        }
+    }
+
     /// Precedes [`begin`](Self::begin), and returns whether the message gets a new kind of id. The message then
     /// has to wait until that is [`persisted`](Self::persisted), so that its retransmission has the same id on any gateway.
     pub fn switch_ids(&self, packet: u16, dup: bool) -> bool {
@@ -388,7 +402,7 @@ impl Attached {
         }
     }
 
-    /// Ends a QoS 2 exchange that the client has released or the gateway has rejected. Returns `false` if the session
+    /// Ends a QoS 2 exchange that the client has released. Returns `false` if the session
     /// was taken over.
     ///
     /// Waits until the change is persisted. Only then may the client reuse the packet identifier.

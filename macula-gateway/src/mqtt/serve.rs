@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::future::{poll_fn, ready};
 use std::io;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use macula_gateway_core::client::throttle::Throttle;
 use macula_gateway_core::clock;
 use macula_gateway_core::delivery::{Delivery, SendRetained, Subscription};
 use macula_gateway_core::error::is_forbidden;
-use macula_gateway_core::exchanges::{Begun, Exchange};
+use macula_gateway_core::exchanges::Begun;
 use macula_gateway_core::hash::hash;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::message::{Origin, Routed};
 use macula_gateway_core::publish::{Outgoing, PublishFailure};
-use macula_gateway_core::session::{Attached, Next, Session, SubscribeError};
+use macula_gateway_core::session::{Attached, Next, SubscribeError};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Frame, Reason, Version};
 use tokio::task::coop::consume_budget;
@@ -76,6 +76,8 @@ pub(super) struct ClientConnection {
     /// Set when publishing fails temporarily. That message and all later ones stay unacknowledged and the
     /// connection is closed, because clients only resend after reconnecting.
     is_stalled: bool,
+    /// Set when a resent QoS 2 message has set a retained value again. The values that followed it are then set again too.
+    repeats_values: bool,
 }
 
 /// The result of publishing a client's message.
@@ -88,11 +90,13 @@ struct Published {
     reason: Reason,
     /// Description of the rejection, for the log.
     why: Option<String>,
+    /// Whether the answer ends a QoS 2 exchange. Until it is sent, the client may resend the message, which must keep its id.
+    ends_exchange: bool,
 }
 
 impl Published {
     fn new(qos: QoS, packet_id: u16, reason: Reason) -> Self {
-        Self { turn: None, qos, packet_id, reason, why: None }
+        Self { turn: None, qos, packet_id, reason, why: None, ends_exchange: false }
     }
 
     /// Returns whether the client must resend the message.
@@ -124,6 +128,7 @@ impl ClientConnection {
             statistics: has_statistics.then(Box::default),
             last_logged: None,
             is_stalled: false,
+            repeats_values: false,
         }
     }
 
@@ -328,6 +333,10 @@ impl ClientConnection {
 
         let mut exchange = None;
         if qos == QoS::ExactlyOnce && message.is_ok() {
+            let is_resent_value = dup && message.as_ref().is_ok_and(|message| message.retain);
+            if is_resent_value && self.repeats_values {
+                self.attached.reopen(packet_id);
+            }
             exchange = match self.attached.begin(packet_id, dup) {
                 // The session was taken over. The client will resend on its new connection.
                 None => return self.stall(),
@@ -337,6 +346,7 @@ impl ClientConnection {
                 }
                 Some(Begun::Publish(exchange)) => Some(exchange),
             };
+            self.repeats_values |= is_resent_value;
         }
         let reason = match message {
             Err(Refused { reason, why }) => {
@@ -355,7 +365,6 @@ impl ClientConnection {
                 }
                 let turn = self.attached.turn(&topic);
                 let session = self.attached.session();
-                let attached = Arc::downgrade(&self.attached);
                 let outgoing = Outgoing {
                     topic,
                     payload,
@@ -371,10 +380,12 @@ impl ClientConnection {
                 self.begin(async move {
                     let (reason, why) = publish(&hub, &client, version, outgoing).await;
                     let turn = Some(turn).filter(|_| reason == Reason::ServerBusy);
-                    if let Some(exchange) = exchange {
-                        settle(&exchange, reason, &session, &attached).await;
+                    // This must be recorded before the client is acknowledged.
+                    if let Some(exchange) = exchange.filter(|_| !reason.is_error()) {
+                        session.upgrade().iter().for_each(|session| session.published(&exchange));
                     }
-                    Published { turn, qos, packet_id, reason, why }
+                    let ends_exchange = exchange.is_some() && reason.is_error();
+                    Published { turn, qos, packet_id, reason, why, ends_exchange }
                 });
                 return;
             }
@@ -418,12 +429,15 @@ impl ClientConnection {
 
     fn answer(&mut self, published: Published) {
         let is_stalled = published.is_stalled();
-        let Published { turn: _turn, qos, packet_id, reason, why } = published;
+        let Published { turn: _turn, qos, packet_id, reason, why, ends_exchange } = published;
         if let Some(why) = why {
             self.log_rejection(&why);
         }
         if is_stalled {
             return self.stall();
+        }
+        if ends_exchange {
+            self.attached.rejected(packet_id);
         }
         self.machine.answer(qos, packet_id, reason, &mut self.transport.out);
     }
@@ -631,18 +645,6 @@ async fn publish(
             }
             (reason, Some(error.to_string()))
         }
-    }
-}
-
-/// Records the outcome of a QoS 2 message in the session. This must happen before the client is acknowledged.
-async fn settle(exchange: &Exchange, reason: Reason, session: &Weak<Session>, attached: &Weak<Attached>) {
-    if !reason.is_error() {
-        session.upgrade().iter().for_each(|session| session.published(exchange));
-    } else if reason != Reason::ServerBusy
-        && let Some(attached) = attached.upgrade()
-    {
-        // After a rejection, the client may reuse the Packet Identifier.
-        attached.released(exchange.packet()).await;
     }
 }
 

@@ -237,3 +237,24 @@ async fn one_publisher_cannot_fill_the_disk_through_a_capture() {
     server.set_capture_size(&Realm::default(), &name, LARGE_BYTES as u64, u64::MAX);
     assert_eq!(next(&mut capture).await, "van");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_a_full_log_drops_for_a_proxy_does_not_overtake_its_backlog() {
+    let mut mesh = Mesh::new(1);
+    let proxy = mesh.start(1);
+    mesh.limits.bytes_max = 256 * 1024;
+    let publisher = mesh.start(2);
+    mesh.connect(1, 2).await;
+    proxy.set_proxy_patterns(&Realm::default(), &["#".parse().unwrap()]).await.unwrap();
+    drop(subscribe(&proxy, "archive", "meter").await);
+    mesh.cut_power(1).await;
+    // The archive refuses further readings, and keeps those that the proxy would drop.
+    while publish(&publisher, "meter", &padded(0)).await.is_ok() {}
+    sleep(Duration::from_secs(2)).await;
+
+    let recorded = record(&publisher, "door", Payload::new("open"), true).unwrap().unwrap();
+    assert_eq!(recorded.dropped, 1);
+    // The position lists the proxy with the ordinal 0, which makes it wait for a durable copy.
+    let listed = [&id(1).as_bytes()[..8], &[0; 8]].concat();
+    assert!(recorded.position.windows(16).any(|it| it == listed), "{:?}", recorded.position);
+}

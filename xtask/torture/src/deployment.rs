@@ -118,6 +118,9 @@ async fn run_seed(seed: u64, options: &Options) -> Report {
         is_draining: Cell::new(false),
         is_verbose: options.batch.verbose,
     });
+    for (index, host) in world.hosts.iter().enumerate() {
+        host.has_short_queues.set(plan.has(DeploymentFault::NearlyFull, index));
+    }
     let scenario = timeout(plan.duration + HANG_TIMEOUT, Box::pin(run_scenario(&world, &plan)));
     let tasks = LocalSet::new();
     if tasks.run_until(scenario).await.is_err() {

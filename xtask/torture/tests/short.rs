@@ -43,6 +43,12 @@ fn a_backlog_that_is_repeated_without_a_later_message_is_found() {
 }
 
 #[test]
+fn a_resent_message_keeps_its_id_if_a_full_card_has_rejected_it_unnoticed() {
+    let run = torture(&["deployment", "--seeds=2..3", "--seconds=18", "--faults=nearly-full", "--no-shrink"]);
+    assert!(run.status.success() && printed(&run).contains("fault `nearly-full`"), "{}", printed(&run));
+}
+
+#[test]
 fn a_restored_server_recovers_from_a_full_disk_and_from_a_slow_clock() {
     for seeds in ["--seeds=25037..25038", "--seeds=28205..28206"] {
         let run = torture(&["deployment", seeds, "--no-shrink"]);

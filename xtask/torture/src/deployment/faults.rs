@@ -79,6 +79,8 @@ impl Injection {
             Retire => self.retire().await?,
             Restore => self.restore().await?,
             CrashAfterBacklog => self.crash_after_backlog().await?,
+            BothClocks => self.set_both_clocks().await?,
+            NearlyFull => self.vary_free_space().await?,
         }
         Some(())
     }
@@ -118,8 +120,7 @@ impl Injection {
             error_ms = -(SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis() as i64);
             disturbances.push(self.begin(Condition::UnsetClock));
         }
-        self.world.note(format_args!("the clock is off by {error_ms} ms"));
-        self.host().set_clock_error(error_ms);
+        self.set_clock_error(self.fault.host, error_ms);
         if let Some(down) = down {
             self.start(down, BOOT_TIME).await;
         }
@@ -127,6 +128,13 @@ impl Injection {
         self.host().set_clock_error(0);
         disturbances.into_iter().for_each(|index| self.end(index));
         Some(())
+    }
+
+    fn set_clock_error(&self, host: HostIndex, error_ms: i64) {
+        self.world
+            .note(format_args!("the clock of {} is off by {error_ms} ms", self.world.hosts[host].place));
+        self.world.history.borrow_mut().clock_errors.push((host, error_ms as f64 / 1e3));
+        self.world.hosts[host].set_clock_error(error_ms);
     }
 
     async fn fill_disk(&mut self) -> Option<()> {
@@ -241,9 +249,13 @@ impl Injection {
     }
 
     fn unless(&self, conflicts: impl Fn(Condition) -> bool) -> Option<()> {
+        self.unless_at(self.fault.host, conflicts)
+    }
+
+    fn unless_at(&self, host: HostIndex, conflicts: impl Fn(Condition) -> bool) -> Option<()> {
         let history = self.world.history.borrow();
         let mut current = history.disturbances.iter().filter(|it| it.period.end == Duration::MAX);
-        current.all(|it| it.host != self.fault.host || !conflicts(it.condition)).then_some(())
+        current.all(|it| it.host != host || !conflicts(it.condition)).then_some(())
     }
 
     fn begin(&self, condition: Condition) -> usize {

@@ -177,6 +177,8 @@ pub(super) struct History {
     pub(super) disturbances: Vec<Disturbance>,
     /// The time at which each destroyed node was retired, by the index of its disturbance.
     pub(super) retirements: BTreeMap<usize, Duration>,
+    /// The seconds by which each wrong clock was ahead.
+    pub(super) clock_errors: Vec<(HostIndex, f64)>,
     /// The faults that took effect.
     pub(super) faults: Vec<DeploymentFault>,
     /// The losses that the nodes list at the end.

@@ -41,6 +41,8 @@ pub(super) struct Host {
     pub(super) ids: RefCell<Vec<NodeId>>,
     /// Number of faults that make the clients of its site busy: the sensor publishes fast, and the hub reconnects often.
     pub(super) rushes: Cell<u32>,
+    /// Whether its sessions keep so few messages in memory that a short absence needs the disk.
+    pub(super) has_short_queues: Cell<bool>,
     network: MemoryUdp,
     directory: TempDir,
     /// Each process has its own copy of the data directory, since a frozen one keeps its locks.
@@ -69,6 +71,7 @@ impl Host {
             place,
             ids: RefCell::default(),
             rushes: Cell::new(0),
+            has_short_queues: Cell::new(false),
             network,
             directory,
             incarnation: Cell::new(0),
@@ -208,6 +211,7 @@ impl Host {
             false => settings.push(("gateway.users_file", &users)),
         }
         settings.extend((!self.place.has_clock).then_some(("durable.clock", "untrusted")));
+        settings.extend(self.has_short_queues.get().then_some(("gateway.queue_messages_max", "6")));
         settings.extend(match world.bug {
             Some(PlantedBug::LeakTopics) if is_site => Some(("scope.export", "#")),
             Some(PlantedBug::SkipPolicy) if self.place.site > 1 => {

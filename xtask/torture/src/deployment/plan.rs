@@ -49,12 +49,16 @@ pub(super) enum DeploymentFault {
     Restore,
     /// A site crashes just after its hub has got a backlog and a newer message
     CrashAfterBacklog,
+    /// A site and the server have wrong clocks, the site restarts, and the server is corrected first
+    BothClocks,
+    /// The free space on a busy site's card keeps changing, behind a slow uplink
+    NearlyFull,
 }
 
 impl DeploymentFault {
     /// Returns whether it stages a coincidence that random faults would rarely produce.
     const fn is_staged(self) -> bool {
-        matches!(self, Self::CrashAfterBacklog)
+        matches!(self, Self::CrashAfterBacklog | Self::BothClocks | Self::NearlyFull)
     }
 }
 
@@ -116,14 +120,18 @@ impl Plan {
     }
 
     pub(super) fn joins_late(&self, host: HostIndex) -> bool {
-        self.faults.iter().any(|fault| fault.kind == DeploymentFault::Join && fault.host == host)
+        self.has(DeploymentFault::Join, host)
+    }
+
+    pub(super) fn has(&self, kind: DeploymentFault, host: HostIndex) -> bool {
+        self.faults.iter().any(|fault| fault.kind == kind && fault.host == host)
     }
 
     /// Prefers the first server and the last site, so that faults overlap. The first site is there throughout.
     fn choose_host(&self, kind: DeploymentFault, rng: &mut StdRng) -> Option<HostIndex> {
         use DeploymentFault::*;
         let is_eligible = |host: &HostIndex| match kind {
-            Cut | Slow | Lossy | Flap | Replace => self.places[*host].site != CLOUD,
+            Cut | Slow | Lossy | Flap | Replace | BothClocks | NearlyFull => self.places[*host].site != CLOUD,
             // The hub uses the last gateway of its site.
             CrashAfterBacklog => {
                 let site = self.places[*host].site;

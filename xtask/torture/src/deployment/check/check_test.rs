@@ -135,6 +135,9 @@ fn the_uplink_does_not_excuse_a_local_delay() {
 fn a_corrected_clock_does_not_excuse_a_wrong_time() {
     let mut history = history(Role::Archive, SERVER, Topic::Reading);
     history.clients[CONSUMER].deliveries[0].time = Some(StatedTime { seconds: 500.0, is_uncertain: false });
+    history.clock_errors = vec![(SERVER, 380.0), (SHOP, 400.0)];
+    assert_eq!(violations(&mut history, &[(SERVER, Condition::WrongClock, 50..120)]), [Time]);
+    history.clock_errors.push((SERVER, 400.0));
     assert_eq!(violations(&mut history, &[(SERVER, Condition::WrongClock, 50..120)]), []);
     assert_eq!(violations(&mut history, &[(SERVER, Condition::WrongClock, 50..80)]), [Time]);
     assert_eq!(violations(&mut history, &[(SHOP, Condition::WrongClock, 50..120)]), [Time]);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::timeline::TRANSFER_TIME;
 use super::{Findings, Violation};
-use crate::deployment::history::{ClientRecord, Condition, Delivery, Disturbance, History, LIFETIME, SERVER};
+use crate::deployment::history::{
+    CLOUD, ClientRecord, Condition, Delivery, Disturbance, History, LIFETIME, SERVER,
+};
 
 /// The difference up to which two clocks agree, and the time that a gateway takes to accept a message.
 const TOLERANCE: Duration = Duration::from_secs(3);
@@ -37,7 +39,8 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         return findings.blame(Violation::Time, client, "got no time for", delivery.message);
     };
     let earliest = message.sent[0].as_secs_f64() - TOLERANCE.as_secs_f64();
-    let is_right = (earliest..(accepted + TOLERANCE).as_secs_f64()).contains(&time.seconds);
+    let is_off_by =
+        |error: f64| (earliest..(accepted + TOLERANCE).as_secs_f64()).contains(&(time.seconds - error));
     let arrived = history.transferred(origin, SERVER, accepted).min(delivery.at);
     // A node goes by a peer's clock until it hears of the correction.
     let was_wrong = |host| {
@@ -68,12 +71,16 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         || was_wrong(origin)
         || history.partner(origin).is_some_and(was_wrong)
         || history.had(origin, message.sent[0]..arrived, Condition::is_down);
-    match (time.is_uncertain, is_right) {
+    // A certain time is wrong only by the error of a server's clock, or of one that stands in for it.
+    let is_servers_time = history.clock_errors.iter().any(|(host, error)| {
+        (history.places[*host].site == CLOUD || is_server_in_doubt) && is_off_by(*error)
+    });
+    match (time.is_uncertain, is_off_by(0.0)) {
         (false, true) => {}
         (true, _) if may_be_uncertain => {
             findings.excuse("an uncertain time (docs/reference/history.md#wrong-clocks)");
         }
-        (false, false) if was_server_wrong => {
+        (false, false) if was_server_wrong && is_servers_time => {
             findings.excuse("a server's wrong clock (docs/reference/history.md#wrong-clocks)");
         }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),

@@ -3,12 +3,15 @@
 use std::time::Duration;
 
 use macula_simulated_os::Unsynced;
-use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::sleep;
 
 use super::{BOOT_TIME, Injection};
 use crate::deployment::bugs::PlantedBug;
-use crate::deployment::history::{ClientRecord, Condition, History, Role};
+use crate::deployment::history::{ClientRecord, Condition, History, Role, SERVER};
+use crate::deployment::plan::DeploymentFault;
+use crate::deployment::uplinks::Impairment;
 use crate::sessions::history::now;
 
 /// Interval at which a fault looks for its moment, and the time after which it gives up.
@@ -20,7 +23,64 @@ const RECENT: Duration = Duration::from_millis(500);
 
 const SESSION_FILES: [&str; 2] = ["gateway.redb", "gateway.redb.journal"];
 
+/// Milliseconds by which a site's wrong clock is ahead of the server's.
+const CLOCK_DIFFERENCES_MS: [i64; 6] = [0, 0, 8_000, -8_000, 20_000, -20_000];
+
+/// The space that is left on a nearly full card in turn. With `None`, even overwriting fails.
+const FREE_BYTES: [Option<u64>; 6] = [None, None, Some(0), Some(8 << 10), Some(100 << 10), Some(2 << 20)];
+
 impl Injection {
+    pub(super) async fn set_both_clocks(&mut self) -> Option<()> {
+        let site = self.fault.host;
+        self.unless(|it| it == Condition::WrongClock)?;
+        self.unless_at(SERVER, |it| it == Condition::WrongClock)?;
+        let size_ms = if self.rng.random() { 25_000..60_000 } else { 60_000..3_600_000 };
+        let error_ms = self.rng.random_range(size_ms) * if self.rng.random() { 1 } else { -1 };
+        let difference_ms = CLOCK_DIFFERENCES_MS[self.rng.random_range(0..CLOCK_DIFFERENCES_MS.len())];
+        let wrong = [(SERVER, error_ms), (site, error_ms + difference_ms)].map(|(host, error_ms)| {
+            self.set_clock_error(host, error_ms);
+            (host, self.begin_at(host, Condition::WrongClock))
+        });
+        sleep(self.fault.length / 2).await;
+        // This is how a site applies a changed fleet file.
+        if let Some(down) = self.stop(DeploymentFault::Restart).await {
+            self.start(down, Duration::ZERO).await;
+        }
+        for (host, disturbance) in wrong {
+            sleep(self.fault.length / 2).await;
+            self.world.hosts[host].set_clock_error(0);
+            self.end(disturbance);
+        }
+        Some(())
+    }
+
+    pub(super) async fn vary_free_space(&mut self) -> Option<()> {
+        self.unless(|it| matches!(it, Condition::FullDisk | Condition::Enrolling) || it.is_down())?;
+        let full = self.begin(Condition::FullDisk);
+        let mut rng = StdRng::seed_from_u64(self.rng.random());
+        let host = self.host();
+        let set_failing = |is_failing| host.process().iter().for_each(|it| it.disk.set_full(is_failing));
+        let until = now() + self.fault.length;
+        let varying = async {
+            while now() < until {
+                let free_bytes = FREE_BYTES[rng.random_range(0..FREE_BYTES.len())];
+                self.world.note(format_args!("{free_bytes:?} bytes are free"));
+                if let Some(process) = host.process() {
+                    host.set_capacity(Some(process.disk.used_bytes() + free_bytes.unwrap_or(0)));
+                }
+                set_failing(free_bytes.is_none());
+                sleep(Duration::from_millis(rng.random_range(300..3_000))).await;
+            }
+        };
+        host.rushes.update(|count| count + 1);
+        tokio::join!(varying, self.impair(Impairment::Slow, self.fault.length));
+        host.rushes.update(|count| count - 1);
+        set_failing(false);
+        host.set_capacity(None);
+        self.end(full);
+        Some(())
+    }
+
     pub(super) async fn crash_after_backlog(&mut self) -> Option<()> {
         self.host().rushes.update(|count| count + 1);
         let before_backlog = self.await_backlog().await;
@@ -49,7 +109,8 @@ impl Injection {
                 return Some(files);
             }
             let is_offline = hub.connections.last().is_some_and(|it| it.ending.is_some());
-            if is_offline && self.world.has_bug(PlantedBug::DeleteLate) {
+            // At QoS 2, any repetition would be found.
+            if is_offline && hub.qos == 1 && self.world.has_bug(PlantedBug::DeleteLate) {
                 let read = |name| Some((name, std::fs::read(self.host().data_dir().join(name)).ok()?));
                 files = SESSION_FILES.into_iter().filter_map(read).collect();
             }
