@@ -202,6 +202,7 @@ impl Node {
         let inner = Opaque::new(inner);
         let node = Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner };
         node.answer_site_queries();
+        node.order_replacements();
         node.offer_services();
         node.resume_trial();
         node.enrol_in_background();

@@ -49,7 +49,6 @@ const UNSCOPED: &str = "$server";
 
 impl Node {
     pub(crate) fn start_reporting(&self) {
-        self.order_replacements();
         if self.operator().config().fleet.report {
             let audit = boxed(publish_audit_trail(self.downgrade(), self.operator().events()));
             let health = boxed(publish_health(self.downgrade()));

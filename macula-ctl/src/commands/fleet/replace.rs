@@ -9,6 +9,8 @@ use crate::commands::messages::query;
 use crate::error::CliError;
 use crate::output::{self, count};
 
+const UNKNOWN: &str = "warning: the server has not confirmed that it has the commands that wait in the sessions; check its release";
+
 pub(super) async fn replace(client: &Client, name: &str, includes_private: bool) -> Result<(), CliError> {
     let route = format!("/v1/fleet/replacements/{}", query(name));
     client.send::<()>(Method::PUT, &route, &Value::Null).await?;
@@ -22,7 +24,7 @@ pub(super) async fn replace(client: &Client, name: &str, includes_private: bool)
     let outcome = format!(
         "the next board that enrols here with this name takes over the site, and the old one is then retired\n\
          readings that the old board has not delivered by then are lost\n{}",
-        describe(sessions.unwrap_or_default())
+        sessions.map_or_else(|| UNKNOWN.to_owned(), describe)
     );
     output::done(&json!({ "name": name, "sessions": sessions }), &outcome)
 }
