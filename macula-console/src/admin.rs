@@ -28,6 +28,8 @@ pub struct Admin {
     node_guard: Option<Node>,
 }
 
+macula_proto::opaque_debug!(Admin);
+
 impl Admin {
     /// Binds the socket with mode 0600, so that only its owner can connect. A missing directory is created
     /// with mode 0700, and a stale socket file is replaced.

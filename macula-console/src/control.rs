@@ -19,6 +19,8 @@ pub struct Control {
     pub(crate) lines_after: Option<Arc<LinesAfter>>,
 }
 
+macula_proto::opaque_debug!(Control);
+
 impl Control {
     /// Creates the hooks.
     ///

@@ -33,6 +33,8 @@
 //!
 //! This crate does not depend on the command-line interface.
 
+#![warn(missing_debug_implementations)]
+
 mod access;
 mod admin;
 pub mod api;

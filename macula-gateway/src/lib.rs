@@ -15,6 +15,8 @@
 //!
 //! This crate must not depend on Raft, SWIM or the command line.
 
+#![warn(missing_debug_implementations)]
+
 mod check;
 mod control;
 #[cfg(feature = "testing")]

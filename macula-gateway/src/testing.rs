@@ -139,6 +139,8 @@ pub struct TestGateway {
     hub: Arc<Hub>,
 }
 
+macula_proto::opaque_debug!(TestGateway);
+
 impl TestGateway {
     /// Adds a gateway to a node that runs [on this runtime](NodeBuilder::on_this_runtime), whatever its network.
     pub async fn start(node: Node) -> Self {

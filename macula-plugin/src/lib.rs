@@ -29,6 +29,8 @@
 //!
 //! This crate must not depend on the gateway, HTTP or the command line.
 
+#![warn(missing_debug_implementations)]
+
 mod bindings;
 mod catalog;
 mod deploy;

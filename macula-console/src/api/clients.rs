@@ -227,6 +227,8 @@ pub struct SetUser {
     pub password: String,
 }
 
+macula_proto::opaque_debug!(SetUser);
+
 /// Response to `PUT` and `DELETE /v1/users`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct UserChanged {

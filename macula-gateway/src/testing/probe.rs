@@ -73,6 +73,12 @@ pub struct Connect<'a> {
     pub will_expiry_secs: u32,
 }
 
+impl std::fmt::Debug for Connect<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connect").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
 impl<'a> Connect<'a> {
     /// Returns the CONNECT of an anonymous MQTT 5 client whose session ends with its connection.
     pub fn new(id: &'a str) -> Self {
@@ -143,6 +149,8 @@ pub struct Probe {
     /// The start of the next packet, if `readable` has consumed it.
     first_byte: Option<u8>,
 }
+
+macula_proto::opaque_debug!(Probe);
 
 impl Probe {
     /// Connects with a clean session and records the CONNACK.

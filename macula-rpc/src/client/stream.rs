@@ -13,7 +13,7 @@ use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_transport::StreamTx;
 use macula_transport::runtime::{anywhere, enter_if_none};
 use tokio::sync::{Mutex, mpsc};
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::client::limits::{CallLimits, Expiry};
 use crate::client::responses::{Event, ResponseSource};
@@ -159,8 +159,9 @@ impl PartSender {
     /// Creates the sender for a local handler, or returns `None` if the request is not streamed.
     pub(crate) fn to_local(running: &mut Running, limits: &CallLimits) -> Option<Self> {
         let parts = running.take_parts()?;
-        let unfinished = running.cancellation().drop_guard();
-        Some(Self::new(Box::new(LocalParts { parts, unfinished }), limits))
+        let stopped = running.cancellation();
+        let unfinished = stopped.clone().drop_guard();
+        Some(Self::new(Box::new(LocalParts { parts, stopped, unfinished }), limits))
     }
 
     pub(crate) fn remote<Tx: StreamTx>(tx: Tx, limits: &CallLimits) -> Self {
@@ -249,12 +250,17 @@ trait AnyParts: Send {
 
 struct LocalParts {
     parts: mpsc::Sender<Bytes>,
+    /// Cancelled when the handler is stopped, which may be before its task has ended.
+    stopped: CancellationToken,
     unfinished: DropGuard,
 }
 
 impl AnyParts for LocalParts {
     fn send(&mut self, part: Bytes) -> Sent<'_> {
-        Box::pin(async { self.parts.send(part).await.map_err(|_| PartError::HandlerGone) })
+        Box::pin(async {
+            let sent = self.stopped.run_until_cancelled(self.parts.send(part)).await;
+            sent.and_then(Result::ok).ok_or(PartError::HandlerGone)
+        })
     }
 
     fn finish(self: Box<Self>) {

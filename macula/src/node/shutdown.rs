@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use macula_proto::erase::{BoxFuture, Opaque, boxed};
+use macula_proto::erase::{BoxFuture, boxed};
 use macula_proto::report;
 
-use super::Inner;
 use crate::Node;
 use crate::supervisor::Shutdown;
 
@@ -98,7 +97,7 @@ pub(crate) async fn shutdown(node: &Node) {
             }
             tasks.stop(STAGE_TIMEOUT).await;
         })
-        .stage("release", CLOSE_TIMEOUT, release(inner))
+        .stage("release", CLOSE_TIMEOUT, release(node))
         .run()
         .await;
     let messages: u64 = node.operator().undelivered().iter().map(|undelivered| undelivered.messages).sum();
@@ -106,24 +105,24 @@ pub(crate) async fn shutdown(node: &Node) {
         tracing::warn!(messages, "only this node's data directory has some undelivered messages, so keep it");
     }
     report!(inner.core.events, Info, "node_stopped", "shut down");
-    close(inner);
+    close(node);
 }
 
 /// Returns a future that completes once the node is closed, and that stops it if its last handle is dropped.
 ///
 /// The node is also closed if the future is dropped, which happens when the node's runtime ends.
 pub(super) fn watch_lifetime(node: &Node) -> BoxFuture<'static, ()> {
-    let guard = CloseOnDrop(node.inner.clone());
+    let guard = CloseOnDrop(Node { _lifetime: None, inner: node.inner.clone() });
     boxed(async move {
-        let inner = &guard.0;
+        let inner = &guard.0.inner;
         if inner.closed.run_until_cancelled(inner.dropped.cancelled()).await.is_some() {
-            stop(inner).await;
+            stop(&guard.0).await;
         }
         drop(guard);
     })
 }
 
-struct CloseOnDrop(Opaque<Inner>);
+struct CloseOnDrop(Node);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -132,7 +131,8 @@ impl Drop for CloseOnDrop {
 }
 
 /// Stops all tasks at once, without leaving the mesh or handing anything over.
-async fn stop(inner: &Inner) {
+async fn stop(node: &Node) {
+    let inner = &node.inner;
     let _first = inner.shutdown.lock().await;
     if inner.closed.is_cancelled() {
         return;
@@ -149,17 +149,18 @@ async fn stop(inner: &Inner) {
         .stage("stop", STAGE_TIMEOUT, async {
             tokio::join!(services, inner.supervisor.stop(STOP_TIMEOUT));
         })
-        .stage("release", CLOSE_TIMEOUT, release(inner))
+        .stage("release", CLOSE_TIMEOUT, release(node))
         .run()
         .await;
-    close(inner);
+    close(node);
 }
 
 /// Frees the port and the data directory, because the application may start a new node while it still holds handles of
 /// this one. If the disk hangs, the directory stays locked.
-fn release(inner: &Inner) -> BoxFuture<'_, ()> {
+fn release(node: &Node) -> BoxFuture<'_, ()> {
+    let inner = &node.inner;
     boxed(async move {
-        release_socket(inner);
+        release_socket(node);
         inner.core.durable.close().await;
         inner.groups.close_stores().await;
         if let Some(data) = &inner.data {
@@ -168,15 +169,16 @@ fn release(inner: &Inner) -> BoxFuture<'_, ()> {
     })
 }
 
-fn release_socket(inner: &Inner) {
-    if let Some(quic) = inner.core.transport.as_quic() {
+fn release_socket(node: &Node) {
+    if let Some(quic) = node.inner.core.transport.as_quic() {
         quic.release_socket();
     }
 }
 
 /// Ends all handles, even if the tasks that normally do so have not run to their end.
-fn close(inner: &Inner) {
-    release_socket(inner);
+fn close(node: &Node) {
+    let inner = &node.inner;
+    release_socket(node);
     inner.core.pubsub.close();
     inner.core.rpc.close();
     inner.core.durable.abort();

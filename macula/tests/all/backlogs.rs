@@ -138,3 +138,27 @@ async fn a_wrong_policy_on_either_side_parks_the_backlog() {
     site.shutdown().await;
     cloud.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_read_from_disk_outlives_cancelled_calls() {
+    let data = tempfile::tempdir().unwrap();
+    let topics = ["home.hall", "home.attic", "home.cellar"];
+    let first = node("a", Some(data.path()), None).await;
+    drop(first.durable_subscription("archive", "home.#").await.unwrap());
+    for topic in topics {
+        first.publish(topic, "").await.unwrap();
+    }
+    first.shutdown().await;
+
+    let node = node("a", Some(data.path()), None).await;
+    let mut consumer = node.durable_subscription("archive", "home.#").await.unwrap();
+    for topic in topics {
+        // Each call is polled only once, which is too short for a read from the disk.
+        let once = async || futures_util::FutureExt::now_or_never(consumer.recv()).ok_or("not yet");
+        let delivery = macula_testkit::wait_for("a message", once).await.unwrap();
+        let Delivery::Message(mut message) = delivery else { panic!("{delivery:?}") };
+        assert_eq!(message.topic.as_str(), topic);
+        message.acknowledge();
+    }
+    node.shutdown().await;
+}

@@ -6,7 +6,6 @@ use futures_util::StreamExt;
 use macula::coordination::{ConsumerOptions, LogOffset};
 use macula::membership::Event;
 use macula::pubsub::SubscribeOptions;
-use macula::pubsub::durable::Delivery;
 use macula::testing::{Faults, MemoryNetwork};
 use macula::{Call, CallRequest, Node};
 use tokio::time::{sleep, timeout};
@@ -97,30 +96,6 @@ async fn subscription_and_feed() {
         assert_eq!(between_ticks(async || feed.next().await).await.unwrap().payload, item);
         assert_eq!(between_ticks(async || subscription.recv_many(&mut Vec::new(), 9).await).await, 1);
     }
-}
-
-#[tokio::test]
-async fn durable_subscription_that_reads_from_disk() {
-    let dir = tempfile::tempdir().unwrap();
-    let start = async || crate::support::loopback().data_dir(dir.path()).start().await.unwrap();
-    let node = start().await;
-    drop(node.durable_subscription("archive", "moves").await.unwrap());
-    for item in ITEMS {
-        node.publish("moves", item).await.unwrap();
-    }
-    node.shutdown().await;
-
-    let node = start().await;
-    let mut archive = node.durable_subscription("archive", "moves").await.unwrap();
-    for item in ITEMS {
-        // Each call is polled only once, so no read from the disk completes within it.
-        let once = async || futures_util::FutureExt::now_or_never(archive.recv()).ok_or("not yet");
-        let delivery = macula_testkit::wait_for("a message", once).await.unwrap();
-        let Delivery::Message(mut message) = delivery else { panic!("{delivery:?}") };
-        assert_eq!(message.payload, item);
-        message.acknowledge();
-    }
-    node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 const SEQUENCE_ADAPTERS: &str = "all any boxed buffered chain chunks cloned collect concat copied count cycle enumerate \
-    filter filter_map flat_map flatten fold for_each forward fuse inspect last map max merge min partition peekable \
-    product reduce rev scan skip split step_by sum take then throttle timeout unzip zip";
+    filter filter_map find find_map flat_map flatten fold for_each forward fuse inspect last map max merge min nth \
+    partition peekable position product reduce rev scan skip split step_by sum take then throttle timeout unzip zip";
 
 /// Traits, each with the methods that it or its usual extension traits provide for `self`.
 const ADAPTERS: [(&str, &str); 11] = [
