@@ -23,7 +23,7 @@ mod unreadable;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -111,6 +111,8 @@ pub(crate) struct Router {
     /// Whether persistent sessions have got this node's own messages without a durable copy. More of those may be unsent, and
     /// the next durable copy must not overtake them.
     pub(crate) has_live_only: AtomicBool,
+    /// Number of this node's messages that were declined because they would have overtaken its stored ones.
+    pub(crate) declined: AtomicU64,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
     legacy_series: Mutex<TopicSeries>,
@@ -148,6 +150,7 @@ impl Router {
             has_missed: AtomicBool::new(false),
             has_wrong_will: AtomicBool::new(false),
             has_live_only: AtomicBool::new(false),
+            declined: AtomicU64::new(0),
             cursors: Mutex::default(),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),
@@ -206,6 +209,13 @@ impl Router {
         let is_stored = |it: &OutboxPosition| it.copy != DurableCopy::None || self.is_stored_later(message);
         let Some(position) = position.filter(is_stored) else {
             if message.is_awaited() && message.publisher == me && audience.iter().any(Recipient::is_durable) {
+                // The outbox had no room for the message, so its publisher has to send it again.
+                if self.cursors.lock().awaits_own(&me) {
+                    self.declined.fetch_add(1, Relaxed);
+                    message.clone().decline();
+                    self.record(message, Subscribers::Live);
+                    return queue(message, None, audience.iter().filter(|recipient| !recipient.is_durable()));
+                }
                 self.has_live_only.store(true, Relaxed);
             }
             let position = position.filter(|_| !self.has_older.load(Relaxed));
@@ -222,6 +232,8 @@ impl Router {
             let copy =
                 if message.publisher == me { DurableCopy::Queued(position.sequence) } else { position.copy };
             cursors.advance(message.publisher, OutboxPosition { copy, ..position });
+        } else if message.publisher == me && audience.iter().any(Recipient::is_durable) {
+            cursors.own_ignored = Some(position);
         }
         self.record(message, if is_next { Subscribers::All } else { Subscribers::Live });
         queue(

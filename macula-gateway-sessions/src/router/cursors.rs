@@ -24,12 +24,16 @@ pub enum Arrival {
 
 /// The last message of each publisher that was routed to persistent sessions.
 #[derive(Debug, Default)]
-pub(super) struct Cursors(HashMap<NodeId, OutboxPosition>);
+pub(super) struct Cursors {
+    last: HashMap<NodeId, OutboxPosition>,
+    /// The latest of this node's own messages whose live copy was ignored.
+    pub(super) own_ignored: Option<OutboxPosition>,
+}
 
 impl Cursors {
     /// Returns whether a live copy is the next message of its publisher.
     pub(super) fn is_next(&self, publisher: &NodeId, position: OutboxPosition) -> bool {
-        let last = match self.0.get(publisher) {
+        let last = match self.last.get(publisher) {
             None => 0,
             Some(OutboxPosition { run, copy: DurableCopy::Queued(ordinal), .. }) if *run == position.run => {
                 *ordinal
@@ -42,9 +46,14 @@ impl Cursors {
 
     /// Returns whether a durable copy has already been routed.
     pub(super) fn has_passed(&self, publisher: &NodeId, position: OutboxPosition) -> bool {
-        self.0
+        self.last
             .get(publisher)
             .is_some_and(|last| last.run == position.run && last.sequence >= position.sequence)
+    }
+
+    /// Returns whether this node has messages that only their durable copies are going to bring.
+    pub(super) fn awaits_own(&self, me: &NodeId) -> bool {
+        self.own_ignored.is_some_and(|position| !self.has_passed(me, position))
     }
 
     /// Records a durable copy, and returns how it has arrived, unless it is a plain duplicate.
@@ -52,7 +61,8 @@ impl Cursors {
         let is_next = position.copy != DurableCopy::REPEATED && !self.has_passed(&publisher, position);
         if position.copy.is_adopted() {
             // More of that backlog may follow, which no live copy must overtake.
-            let last = self.0.get(&publisher).copied().unwrap_or(OutboxPosition { sequence: 0, ..position });
+            let last =
+                self.last.get(&publisher).copied().unwrap_or(OutboxPosition { sequence: 0, ..position });
             let last = if is_next { position } else { last };
             self.advance(publisher, OutboxPosition { copy: DurableCopy::Unlisted, ..last });
         } else if is_next {
@@ -66,10 +76,10 @@ impl Cursors {
     }
 
     pub(super) fn advance(&mut self, publisher: NodeId, position: OutboxPosition) {
-        if self.0.len() >= PUBLISHERS_MAX {
-            self.0.clear();
+        if self.last.len() >= PUBLISHERS_MAX {
+            self.last.clear();
         }
-        self.0.insert(publisher, position);
+        self.last.insert(publisher, position);
     }
 }
 

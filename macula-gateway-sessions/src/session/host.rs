@@ -299,7 +299,13 @@ impl Host {
         let lost = self.router().lost();
         let past_failures = || self.store().map_or(Some(0), Store::past_failures);
         let failures = past_failures();
+        let declined = self.router().declined.load(Relaxed);
         let reached = publish::publish(self.node(), rights, message, Ingress::Mqtt(on_miss)).await?;
+        // The client must learn this at once, because its later messages are accepted when the disk has recovered.
+        let has_declined = self.router().declined.load(Relaxed) != declined;
+        if reached.is_missed_here && (has_declined || failures.is_none() || past_failures() != failures) {
+            return Err(PublishFailure::NotStored);
+        }
         // Local sessions have no durable copy to fall back on, so the client has to resend.
         if reached.is_missed_here && (!self.router().flush().await || self.router().lost() > lost) {
             return Err(PublishFailure::Overloaded);
