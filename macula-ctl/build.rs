@@ -3,6 +3,7 @@
 use std::env::var;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 /// The symbolic links in `plugin-template`, and the variables through which `plugin new` includes their targets.
 const LINKS: [(&str, &str); 5] = [
@@ -15,6 +16,9 @@ const LINKS: [(&str, &str); 5] = [
 
 /// Stack size of the main thread on Windows. It equals that of Linux and macOS, instead of the default of 1 MiB.
 const STACK_BYTES: u32 = 8 << 20;
+
+/// The linker option that stores relocations as a bitmap, which saves a twentieth of the program. It needs glibc 2.36.
+const PACKED_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
 
 fn main() {
     println!("cargo::rerun-if-changed=static.c");
@@ -47,5 +51,18 @@ fn link_for_target() {
         for argument in ["-fPIE", concat!(env!("CARGO_MANIFEST_DIR"), "/static.c")] {
             println!("cargo::rustc-link-arg-bin=macula_ctl={argument}");
         }
+    } else if is_glibc && var("HOST") == var("TARGET") && runs_with(PACKED_RELOCATIONS) == Some(true) {
+        println!("cargo::rustc-link-arg-bin=macula_ctl={PACKED_RELOCATIONS}");
     }
+}
+
+/// Returns whether an empty program that is linked with `option` runs on this machine.
+fn runs_with(option: &str) -> Option<bool> {
+    let program = Path::new(&var("OUT_DIR").ok()?).join("probe");
+    let source = program.with_extension("rs");
+    fs::write(&source, "fn main() {}").ok()?;
+    let mut rustc = Command::new(var("RUSTC").ok()?);
+    rustc.arg(source).arg("-o").arg(&program).arg(format!("-Clink-arg={option}"));
+    rustc.args(var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
+    Some(rustc.output().ok()?.status.success() && Command::new(program).output().ok()?.status.success())
 }
