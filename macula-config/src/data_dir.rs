@@ -5,6 +5,7 @@
 //!  ├── lock                   locked while a node runs; contains its process id
 //!  ├── node.key               the private key, which determines the node's id
 //!  ├── node.key.stamp         records that file's identity, so that a copy is detected
+//!  ├── board.json             the machines on which a site's card has run, so that a clone is detected
 //!  ├── node.name              the name of the last run, for a backup of the stopped node
 //!  ├── release                the version of the last run, and the format of the directory
 //!  ├── upgrade.trial          marks that this version has yet to confirm its upgrade

@@ -82,7 +82,7 @@ pub use queues::{
     StopCapture,
 };
 pub(crate) use sites::Device;
-pub use sites::{RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
+pub use sites::{ClonedBoard, RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;
 pub use survey::{NodeEntry, SurveyEntry, SurveyedNode};
 pub use topics::*;

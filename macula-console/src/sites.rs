@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use macula::sites::{BacklogSize, Site, SiteHealth, SiteState};
+use macula::sites::{BacklogSize, ClonedBoard, Site, SiteHealth, SiteState};
 use macula::{Error, Node, NodeId};
 use macula_http::headers::text;
 use schemars::JsonSchema;
@@ -110,6 +110,21 @@ pub(crate) async fn retire(
     })
 }
 
+pub(crate) async fn adopt(request: Request, Path(site): Path<String>) -> Document<api::ClonedBoard> {
+    let site = resolve(&request.node, &site)?;
+    json(clone_to_api(request.node.operator().mesh().adopt_clone(site).await?))
+}
+
+fn clone_to_api(clone: ClonedBoard) -> api::ClonedBoard {
+    api::ClonedBoard {
+        description: clone.to_string(),
+        host_name: clone.host_name,
+        address: clone.address.map(|address| address.to_string()),
+        served_from_ms: clone.served.map(|(start, _)| start.0),
+        served_until_ms: clone.served.map(|(_, end)| end.0),
+    }
+}
+
 /// Finds a site by id, unique id prefix or name. No site is preferred to another with the same name.
 fn resolve(node: &Node, text: &str) -> Result<NodeId, Failure> {
     let operator = node.operator();
@@ -181,6 +196,7 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         settings: None,
         settings_problem: None,
         is_being_replaced: false,
+        clones: site.clones.into_iter().map(clone_to_api).collect(),
         error: site.query_error.map(|error| error.to_string()),
     }
 }

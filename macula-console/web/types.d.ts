@@ -588,6 +588,7 @@ export interface FleetSite {
   settings_problem?: string | null;
   is_being_replaced?: boolean;
   is_server?: boolean;
+  clones?: { description: string }[];
   /** Never set in the live view. */
   error: string | null;
 }

@@ -442,6 +442,9 @@ fn mesh(error: &MeshError) -> CodeAndHint {
             ),
         ),
         E::NoSite(_) => (ErrorCode::NotFound, Some("`macula_ctl sites` lists names and ids")),
+        E::NotAdoptable { .. } => {
+            (ErrorCode::Conflict, Some("`macula_ctl sites --problems` lists the clones"))
+        }
         E::SiteIsAlive(_) => {
             (ErrorCode::Conflict, Some("add `--yes` to retire it anyway, or `force` in the API"))
         }

@@ -155,7 +155,7 @@ fn hello_body() -> wire::HelloBody {
         agent: "macula/0.1.0".into(),
         binding: Bytes::from_static(&[0xb1; 32]),
         instance: 0x0102_0304_0506_0708,
-        age_ms: 0,
+        ..Default::default()
     }
 }
 

@@ -172,6 +172,9 @@ pub enum Refusal {
         /// The explanation sent by the peer.
         reason: String,
     },
+    /// The peer knows the key from another machine, of which the refused one is a clone.
+    #[error("this board is a clone of another one, and needs `macula_ctl fleet reset`")]
+    Cloned,
 }
 
 /// Errors from reading or writing a stream.

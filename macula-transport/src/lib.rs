@@ -128,9 +128,10 @@ pub use metrics::{Dropped, TransportMetrics};
 #[doc(hidden)]
 pub use quic::fuzzing;
 pub use quic::{
-    Applicant, BindError, CertificateSummary, CertificateWarning, Certified, ChainChecker, IndirectReason,
-    Issuer, NetworkStatus, PathKind, PeerPath, QuicConfig, QuicRx, QuicTransport, QuicTx, RelayConfig, Trust,
-    TrustError, Tunnel, TunnelConnector, ask_issuer, certificate_key, dates_warning, is_global, source_for,
+    Applicant, Arrival, BindError, Board, BoardCheck, BoardVerdict, CertificateSummary, CertificateWarning,
+    Certified, ChainChecker, IndirectReason, Issuer, NetworkStatus, PathKind, PeerPath, QuicConfig, QuicRx,
+    QuicTransport, QuicTx, RelayConfig, Trust, TrustError, Tunnel, TunnelConnector, ask_issuer,
+    certificate_key, dates_warning, is_global, source_for,
 };
 #[cfg(feature = "testing")]
 pub use quic::{BareQuic, Bottleneck, LineFaults, MemoryUdp, Router};

@@ -21,6 +21,7 @@ mod attempt;
 mod backoff;
 #[cfg(feature = "testing")]
 mod bare;
+mod board;
 pub(crate) mod certificate;
 mod certificate_warning;
 mod certify;
@@ -70,6 +71,7 @@ mod warning;
 
 #[cfg(feature = "testing")]
 pub use bare::BareQuic;
+pub use board::{Arrival, Board, BoardCheck, BoardVerdict};
 pub use certificate::certificate_key;
 pub use certificate_warning::CertificateWarning;
 pub use certify::{Applicant, Issuer, ask_issuer};

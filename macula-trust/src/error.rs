@@ -170,6 +170,14 @@ pub enum MeshError {
     /// The site to retire is alive, and the retirement was not forced.
     #[error("node {} is alive, and retiring it would disconnect it and delete its backlogs", .0.short())]
     SiteIsAlive(NodeId),
+    /// A clone cannot become its site's board.
+    #[error("cannot adopt a clone of node {}: {reason}", site.short())]
+    NotAdoptable {
+        /// The site.
+        site: NodeId,
+        /// The obstacle.
+        reason: &'static str,
+    },
 }
 
 impl MeshError {

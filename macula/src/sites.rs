@@ -27,6 +27,7 @@ pub use self::retire::Retirement;
 use crate::node::wiring::sites::roster::Entry;
 pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
 pub use crate::node::wiring::sites::schedule::CUT_OFF_SITES_MIN;
+pub use crate::node::wiring::sites::succession::ClonedBoard;
 use crate::{Answer, Operator};
 
 /// A node in the list of sites, as far as this node knows it.
@@ -59,6 +60,8 @@ pub struct Site {
     pub backlog: BacklogSize,
     /// The site's last answer, which is old if the site is absent.
     pub report: Option<SiteReport>,
+    /// The other boards with the site's key that this node has refused in the last three minutes, if it is a server.
+    pub clones: Vec<ClonedBoard>,
     /// The reason why a live site has not answered the current query.
     pub query_error: Option<SiteQueryError>,
 }
@@ -179,6 +182,7 @@ impl Operator<'_> {
         let store = &self.node.inner.trust_store;
         let naming = &self.node.inner.core.naming;
         let revoked = store.revoked();
+        let now = self.node.inner.sites.now();
         let describe = |(id, entry): (&NodeId, &Entry)| {
             let seen = entry.sighting.clone();
             let state = match entry.presence {
@@ -202,6 +206,7 @@ impl Operator<'_> {
                 path: None,
                 backlog: BacklogSize::default(),
                 report: entry.report.clone(),
+                clones: entry.succession.active_clones(now),
                 query_error: None,
             }
         };

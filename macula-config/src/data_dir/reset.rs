@@ -6,7 +6,7 @@ use super::DataDir;
 
 /// The entries that a node creates, apart from its key, its users and the record of their origin.
 /// An operator may keep other files beside them.
-const NAMES: &str = "audited-config.json durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
+const NAMES: &str = "audited-config.json board.json durable fleet-sites.json fleet.json gateway-lapses.json gateway-usage.json gateway.redb \
     groups.backed-up groups.redb handovers https-rsa.pem https.pem last-good links members mesh node.name notices peers.json plugins \
     policy.awaited policy.deployed port release restored.json routing.table saved-config.json scope.json sessions.json sites.json \
     site-wills state.blobs state.redb state.role tokens.json upgrade.hold upgrade.trial users.made";

@@ -71,6 +71,9 @@ pub struct Site {
     /// Whether an operator has allowed a new board to take this one's place.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_being_replaced: bool,
+    /// The other boards with the site's key that this server has refused in the last three minutes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clones: Vec<ClonedBoard>,
 }
 
 impl Site {
@@ -78,6 +81,22 @@ impl Site {
     pub fn label(&self) -> Option<&str> {
         self.scope.as_deref().or(self.name.as_deref())
     }
+}
+
+/// A board that has a site's key, but is not the site's board. The response to `POST /v1/sites/{site}/adopt`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ClonedBoard {
+    /// A description for people, such as `host shop at 203.0.113.7`.
+    pub description: String,
+    /// Its host name, if sites are named after theirs.
+    pub host_name: Option<String>,
+    /// The source of its last direct connection.
+    pub address: Option<String>,
+    /// The time from which it was taken for the site, in Unix milliseconds. Absent if it never was.
+    pub served_from_ms: Option<u64>,
+    /// The end of that period.
+    pub served_until_ms: Option<u64>,
 }
 
 /// A client of a site's gateway. An element of `GET /v1/sites/{site}/devices`.

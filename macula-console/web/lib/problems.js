@@ -64,6 +64,10 @@ export function problemsOf(site, checks, handle = site.id) {
   const ctl = site.is_self ? 'macula_ctl' : shell('macula_ctl', '--site', handle);
   const absent = absence(site);
   const problems = absent ? [absent] : [];
+  for (const { description } of site.clones ?? []) {
+    problems.push({ tone: 'warning', label: 'cloned', text: `A clone of its card has the same key, and is refused: ${description}.`,
+      remedy: `Stop the clone’s node, and run \`macula_ctl fleet reset\` there. If it replaces the original, run \`${shell('macula_ctl', 'fleet', 'adopt', handle)}\`` });
+  }
   if (site.lost_messages) {
     problems.push({ tone: 'failed', label: 'losses', text: `${count(site.lost_messages, 'message')} lost.`,
       remedy: `\`${ctl} durable losses\` lists the causes, and with \`--clear\` dismisses them` });

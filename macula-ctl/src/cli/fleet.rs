@@ -49,6 +49,14 @@ pub(crate) enum FleetCommand {
         #[arg(long, conflicts_with = "cancel")]
         private: bool,
     },
+    /// Make the clone of a site's card the site's board, when the original is gone for good
+    ///
+    /// The clone delivers its waiting messages under the site's name, and the original is refused from then on.
+    Adopt {
+        /// Name of the site
+        #[arg(value_name = "SITE")]
+        name: String,
+    },
     /// Delete a stopped node's key and data, so that its card can be cloned
     Reset {
         /// Confirm that undelivered messages are deleted too

@@ -7,7 +7,7 @@ mod replace;
 
 use hyper::Method;
 use macula::data_dir::{BaseDirs, DataDir};
-use macula_console::api::{Fleet, WaitingBoard};
+use macula_console::api::{ClonedBoard, Fleet, WaitingBoard};
 use serde_json::{Value, json};
 
 use super::mesh::{TargetNode, target_node};
@@ -50,6 +50,14 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
             decide(Method::DELETE, "replacements", &name, "the site keeps its board").await
         }
         FleetCommand::Replace { name, private, .. } => replace::replace(&node().await?, &name, private).await,
+        FleetCommand::Adopt { name } => {
+            let path = format!("/v1/sites/{}/adopt", query(&name));
+            let board: ClonedBoard = node().await?.send(Method::POST, &path, &Value::Null).await?;
+            output::done(
+                &board,
+                &format!("{} is now the site's board, and connects within a minute", board.description),
+            )
+        }
         FleetCommand::Reset { yes, stopped } => reset(global, &stopped, yes).await,
     }
 }

@@ -86,6 +86,16 @@ fn notes(sites: &[Site]) -> Vec<String> {
     });
     let mut notes: Vec<_> = [summary].into_iter().chain(unanswered).collect();
     notes.extend(settings_problems(sites));
+    for (site, clone) in
+        sites.iter().flat_map(|site| site.clones.iter().map(move |it| (site, it))).take(NAMED_MAX)
+    {
+        let name = site.label().unwrap_or(&site.id);
+        notes.push(format!(
+            "{name} has a clone, which is refused: {}. Run `macula_ctl fleet reset` there, or `macula_ctl fleet adopt {name}` \
+             here if it replaces the original",
+            clone.description
+        ));
+    }
     notes
 }
 
@@ -124,7 +134,7 @@ impl Row for Site {
             ("version", or_dash(self.version.clone())),
             ("address", or_dash(self.address.clone())),
             ("path", or_dash(via.or_else(|| self.path.clone()))),
-            ("health", or_dash(health(self))),
+            ("health", if self.clones.is_empty() { or_dash(health(self)) } else { "has a clone".into() }),
             ("backlog here", or_dash((!self.is_self).then(|| self.backlog.messages.to_string()))),
             ("backlog there", or_dash(self.outbox.map(|outbox| outbox.messages.to_string()))),
             ("in sessions", or_dash(self.session_messages.map(|messages| messages.to_string()))),

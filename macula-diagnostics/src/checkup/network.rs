@@ -246,6 +246,9 @@ fn refusal_advice(refusal: &Refusal) -> (Subject, &'static str) {
             "a running node already uses this certificate; run the check from that node with \
              `macula_ctl --node NAME check ADDR`",
         ),
+        Refusal::Cloned => {
+            (Subject::Certificate, "see docs/reference/provisioning.md#cloned-and-moved-cards")
+        }
         Refusal::Full => (Subject::Udp, "try again later, or raise `quic.connections_max` on that node"),
         Refusal::Policy(_) => (Subject::Certificate, "contact the operator of that mesh"),
         _ => {

@@ -22,9 +22,17 @@ const RESTART_ADVICE: &str = "restart the node; its log says why the task failed
 /// health.
 pub(super) fn all(facts: &HealthFacts) -> Vec<HealthFinding> {
     let is_of_policy = |finding: &&HealthFinding| finding.subject == name::POLICY;
+    let is_of_identity = |finding: &&HealthFinding| {
+        finding.subject == name::IDENTITY && (facts.duplicate.is_none() || finding.is_failure())
+    };
     let mut findings = vec![
         tasks(facts),
-        identity(facts.duplicate.as_ref()),
+        facts
+            .components
+            .iter()
+            .find(is_of_identity)
+            .cloned()
+            .unwrap_or_else(|| identity(facts.duplicate.as_ref())),
         listener(facts),
         membership(facts),
         routing_table(facts),
@@ -39,7 +47,8 @@ pub(super) fn all(facts: &HealthFacts) -> Vec<HealthFinding> {
             .cloned()
             .unwrap_or_else(|| policy(facts.policy_error.as_deref())),
     ];
-    let is_additional = |finding: &&HealthFinding| ![name::MESH, name::POLICY].contains(&finding.subject);
+    let is_additional =
+        |finding: &&HealthFinding| ![name::IDENTITY, name::MESH, name::POLICY].contains(&finding.subject);
     findings.extend(facts.components.iter().filter(is_additional).cloned());
     findings.extend(facts.listener_certificates.iter().map(listener_certificate));
     // A node whose certificate is refused loses contact with all members, which fails other checks too. List
@@ -68,7 +77,8 @@ fn identity(duplicate: Option<&DuplicateIdentity>) -> HealthFinding {
             let key = key_file.as_ref().map_or("its key file".into(), |key| key.display().to_string());
             let advice = format!(
                 "if this machine is a copy of the other one, stop the node here, remove {key}, and start it \
-                 again to generate a new key. In a closed mesh, it needs an empty data directory and a new ticket"
+                 again to generate a new key. In a closed mesh, it needs an empty data directory and a new ticket, \
+                 and a fleet's board needs `macula_ctl fleet reset`"
             );
             Finding::failure(name::IDENTITY, message, advice)
         }

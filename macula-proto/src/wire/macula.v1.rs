@@ -58,6 +58,15 @@ pub struct HelloBody {
     /// how long this process has been serving; 0 from older versions
     #[prost(uint64, tag = "10")]
     pub age_ms: u64,
+    /// a site's board: the ids of its card's epochs, 8 bytes each, oldest first; at most 8
+    #[prost(bytes = "bytes", tag = "11")]
+    pub lineage: ::prost::bytes::Bytes,
+    /// a site's board: identifies its hardware
+    #[prost(uint64, tag = "12")]
+    pub hardware: u64,
+    /// a site's board: its host name, if sites are named after theirs
+    #[prost(string, tag = "13")]
+    pub host_name: ::prost::alloc::string::String,
 }
 /// The response to a hello. A refusal code of zero admits the peer.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

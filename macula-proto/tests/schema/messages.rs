@@ -5,7 +5,7 @@ macro_rules! with_all_messages {
             Signed { (1, "body", false, "TYPE_BYTES", ""), (2, "public_key", false, "TYPE_BYTES", ""), (3, "signature", false, "TYPE_BYTES", "") }
             Contact { (1, "id", false, "TYPE_BYTES", ""), (2, "addrs", false, "TYPE_BYTES", "") }
             Hello { (1, "signed", false, "TYPE_MESSAGE", "Signed") }
-            HelloBody { (1, "major", false, "TYPE_UINT32", ""), (2, "minor_min", false, "TYPE_UINT32", ""), (3, "minor_max", false, "TYPE_UINT32", ""), (4, "capabilities", false, "TYPE_UINT64", ""), (5, "realms", true, "TYPE_STRING", ""), (6, "contact", false, "TYPE_MESSAGE", "Contact"), (7, "agent", false, "TYPE_STRING", ""), (8, "binding", false, "TYPE_BYTES", ""), (9, "instance", false, "TYPE_UINT64", ""), (10, "age_ms", false, "TYPE_UINT64", "") }
+            HelloBody { (1, "major", false, "TYPE_UINT32", ""), (2, "minor_min", false, "TYPE_UINT32", ""), (3, "minor_max", false, "TYPE_UINT32", ""), (4, "capabilities", false, "TYPE_UINT64", ""), (5, "realms", true, "TYPE_STRING", ""), (6, "contact", false, "TYPE_MESSAGE", "Contact"), (7, "agent", false, "TYPE_STRING", ""), (8, "binding", false, "TYPE_BYTES", ""), (9, "instance", false, "TYPE_UINT64", ""), (10, "age_ms", false, "TYPE_UINT64", ""), (11, "lineage", false, "TYPE_BYTES", ""), (12, "hardware", false, "TYPE_UINT64", ""), (13, "host_name", false, "TYPE_STRING", "") }
             Welcome { (1, "refusal", false, "TYPE_UINT32", ""), (2, "reason", false, "TYPE_STRING", "") }
             LaneOpen { (1, "lane", false, "TYPE_UINT32", "") }
             GoAway { (1, "code", false, "TYPE_UINT32", "") }

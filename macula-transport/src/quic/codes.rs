@@ -43,6 +43,7 @@ impl Refusal {
             Self::Full => 11,
             Self::Crossed => 12,
             Self::Duplicate(_) => 13,
+            Self::Cloned => 14,
             Self::Unknown { code, .. } => *code,
         }
     }
@@ -64,6 +65,7 @@ impl Refusal {
             12 => Self::Crossed,
             // The reason text ends with the address.
             13 => Self::Duplicate(reason.rsplit(' ').next().and_then(|at| at.parse().ok())),
+            14 => Self::Cloned,
             code => Self::Unknown { code, reason },
         }
     }
@@ -109,6 +111,7 @@ impl Refusal {
             Self::Full => "full",
             Self::Crossed => "crossed",
             Self::Duplicate(_) => "duplicate",
+            Self::Cloned => "cloned",
             Self::Unknown { .. } => "unknown",
         }
     }

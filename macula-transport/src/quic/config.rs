@@ -8,6 +8,7 @@ use std::{fmt, io};
 use macula_proto::limits::{CONTACT_ADDRS_MAX, REALMS_MAX};
 use macula_proto::{ALPN, Capabilities, Clock, Events, RateLimit, Realm, SystemClock, VersionRange};
 
+use super::board::Board;
 use super::path::TunnelConnector;
 use super::path::table::RelayRates;
 use super::trust::{Trust, TrustError};
@@ -55,6 +56,8 @@ pub struct QuicConfig {
     pub agent: String,
     /// Identifies this run of the process, so that peers can detect a restart. Defaults to a random value.
     pub instance: u64,
+    /// The machine, by which peers tell this node from its clones. By default, none is described.
+    pub board: Board,
 
     /// Maximum number of pooled connections. Each uses a few hundred KiB under load. Defaults to 100.
     pub connections_max: usize,
@@ -201,6 +204,7 @@ impl QuicConfig {
             alpn: vec![ALPN.into()],
             agent: concat!("macula/", env!("CARGO_PKG_VERSION")).into(),
             instance: rand::random(),
+            board: Board::default(),
             connections_max: 100,
             idle: Duration::from_secs(60),
             keep_alive: Duration::from_secs(30),

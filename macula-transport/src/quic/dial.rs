@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::attempt::{Attempt, failure, since};
+use super::board::BoardVerdict;
 use super::certificate::{key_and_subject, peer_chain};
 use super::codes::ABANDONED;
 use super::hello::{HelloError, initiate_hello};
@@ -232,6 +233,10 @@ impl Inner {
         let begun = Instant::now();
         match initiate_hello(&connection, &me, &self.credentials.identity(), id).await {
             Ok(peer) => {
+                if self.judge(id, &peer, dialled, None) == BoardVerdict::Refuse {
+                    connection.close(Refusal::Cloned.close_code(), Refusal::Cloned.reason_text().as_bytes());
+                    return Err(self.hello_failed(HelloError::Refusing(Refusal::Cloned), id, addr, begun));
+                }
                 // Record the address that worked, even if the peer does not advertise it. A punched hole is
                 // not worth recording, since it closes with the connection.
                 self.book.learn(&peer.contact);
@@ -257,8 +262,10 @@ impl Inner {
         addr: SocketAddr,
         begun: Instant,
     ) -> TransportError {
-        if let HelloError::Refused(Refusal::Duplicate(Some(at))) = &error {
-            self.look_for_duplicate(*at);
+        match &error {
+            HelloError::Refused(Refusal::Duplicate(Some(at))) => self.look_for_duplicate(*at),
+            HelloError::Refused(Refusal::Cloned) => self.note_refused_as_clone(peer),
+            _ => {}
         }
         match error {
             HelloError::Refused(refusal) => {

@@ -14,6 +14,9 @@
 //! A refusal by a member is not enough to put a process on standby. The original process must also prove that
 //! it has the key. A process on standby closes its connections and neither dials nor accepts new ones, until
 //! the original has been unreachable for a minute.
+//!
+//! If the two describe their [`Board`]s, the original wins regardless of its age, and a [`BoardCheck`] can refuse a clone even
+//! while the original is off.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,6 +29,7 @@ use quinn::{Connection, ConnectionError};
 use tokio::time::{sleep, timeout};
 
 use super::attempt::Attempt;
+use super::board::{Arrival, Board, BoardCheck, BoardVerdict};
 use super::codes::ABANDONED;
 use super::dial::DialTarget;
 use super::hello::{HelloError, PeerHello, accept_hello, initiate_hello};
@@ -43,6 +47,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of consecutive failed probes after which a process leaves standby. These probes must take longer
 /// than a restart of the original process.
 const FAILED_PROBES_MAX: u32 = 6;
+/// Time for which a refusal as a clone counts. A refused node asks again at least once a minute.
+const CLONE_REFUSAL_LIFETIME: Duration = Duration::from_mins(3);
 /// Maximum number of peers whose instance number is remembered.
 const INSTANCES_MAX: usize = 4_096;
 
@@ -59,6 +65,17 @@ pub(crate) struct Duplicates {
     last_reported: Option<u64>,
     /// The instance number of each peer's most recently admitted process.
     instances: BTreeMap<NodeId, u64>,
+    /// The last peer that has refused this process as a clone, and when.
+    refused_as_clone: Option<(NodeId, Timestamp)>,
+    pub(crate) check: Option<InstalledCheck>,
+}
+
+pub(crate) struct InstalledCheck(pub(crate) BoardCheck);
+
+impl std::fmt::Debug for InstalledCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BoardCheck")
+    }
 }
 
 impl Duplicates {
@@ -69,6 +86,8 @@ impl Duplicates {
             is_probing: false,
             last_reported: None,
             instances: BTreeMap::new(),
+            refused_as_clone: None,
+            check: None,
         }
     }
 
@@ -78,12 +97,16 @@ impl Duplicates {
             self.instances.pop_first();
         }
         self.instances.insert(peer, instance);
+        self.refused_as_clone.take_if(|(by, _)| *by == peer);
     }
 }
 
 impl Inner {
-    /// Returns how long this process has been serving, or zero while it is on standby.
+    /// Returns how long this process has been serving, or zero while it is on standby or is refused as a clone.
     pub(crate) fn age(&self) -> Duration {
+        if self.refused_as_clone_by().is_some() {
+            return Duration::ZERO;
+        }
         let duplicates = self.duplicates.lock();
         match duplicates.original {
             Some(_) => Duration::ZERO,
@@ -96,6 +119,36 @@ impl Inner {
         self.duplicates.lock().original
     }
 
+    pub(crate) fn refused_as_clone_by(&self) -> Option<NodeId> {
+        let (peer, at) = self.duplicates.lock().refused_as_clone?;
+        (self.config.clock.now().since(at) < CLONE_REFUSAL_LIFETIME).then_some(peer)
+    }
+
+    pub(crate) fn note_refused_as_clone(&self, peer: NodeId) {
+        self.duplicates.lock().refused_as_clone = Some((peer, self.config.clock.now()));
+    }
+
+    /// Decides about a peer's process at `from`. Without a check, only the original of a `rival` is preferred to it.
+    pub(crate) fn judge(
+        &self,
+        peer: NodeId,
+        theirs: &PeerHello,
+        from: SocketAddr,
+        rival: Option<&Board>,
+    ) -> BoardVerdict {
+        let check = self.duplicates.lock().check.as_ref().map(|check| check.0.clone());
+        let address = Some(from).filter(|from| PathKind::of(*from) == PathKind::Direct);
+        let arrival = Arrival { peer, board: &theirs.board, address, rival };
+        match check.map_or(BoardVerdict::Undecided, |check| check(arrival)) {
+            BoardVerdict::Undecided
+                if !theirs.age.is_zero() && rival.is_some_and(|rival| theirs.board.is_ancestor_of(rival)) =>
+            {
+                BoardVerdict::Admit
+            }
+            verdict => verdict,
+        }
+    }
+
     /// Returns an error if this process is on standby or isolated.
     pub(crate) fn may_connect(&self) -> Result<(), TransportError> {
         if self.config.is_isolated {
@@ -105,7 +158,7 @@ impl Inner {
         self.original().map_or(Ok(()), |at| Err(duplicate(at)))
     }
 
-    /// Refuses a peer if another process with the same key is still responding.
+    /// Refuses a peer if it is a clone, or if another process with the same key is still responding.
     pub(crate) async fn refuse_duplicate(
         self: &Arc<Self>,
         peer: NodeId,
@@ -117,10 +170,15 @@ impl Inner {
             Some(link) => Some(link),
             None => self.find_other(peer, theirs, from).await,
         };
-        let Some(other) = other.filter(|other| other.peer.instance != theirs.instance) else { return Ok(()) };
-        if !other.answers(PROBE_TIMEOUT).await {
-            return Ok(());
+        let rival = match other.filter(|other| other.peer.instance != theirs.instance) {
+            Some(other) if other.answers(PROBE_TIMEOUT).await => Some(other),
+            _ => None,
+        };
+        let verdict = self.judge(peer, theirs, from, rival.as_ref().map(|rival| &rival.peer.board));
+        if verdict == BoardVerdict::Refuse {
+            return Err(Refusal::Cloned);
         }
+        let Some(other) = rival.filter(|_| verdict == BoardVerdict::Undecided) else { return Ok(()) };
         let at = other.real_remote();
         tracing::info!(peer = %peer.short(), %from, %at, "refused a second process that uses this peer's key");
         Err(Refusal::Duplicate((other.path.kind == PathKind::Direct).then_some(at)))
@@ -209,12 +267,13 @@ impl Inner {
         let decide = |theirs: PeerHello| {
             let age = me.age;
             let instance = me.instance;
+            let board = &self.config.board;
             async move {
                 if theirs.instance == instance {
                     return Err(Refusal::Crossed);
                 }
-                if (Process { age: theirs.age, instance: theirs.instance })
-                    .is_older_than(Process { age, instance })
+                if (Process { age: theirs.age, instance: theirs.instance, board: &theirs.board })
+                    .is_older_than(Process { age, instance, board })
                 {
                     self.stand_by(from);
                     return Err(Refusal::Crossed);
@@ -288,19 +347,24 @@ impl Inner {
 
 /// One of the processes that share a key.
 #[derive(Clone, Copy)]
-struct Process {
+struct Process<'a> {
     age: Duration,
     instance: u64,
+    board: &'a Board,
 }
 
-impl Process {
+impl Process<'_> {
     /// Returns whether this process takes precedence over `other`. A process on standby reports an age of
     /// zero and never does, even if `other` has just restarted.
     fn is_older_than(self, other: Self) -> bool {
         if self.age.is_zero() {
             return false;
         }
-        if self.age.abs_diff(other.age) < SAME_AGE {
+        if self.board.is_ancestor_of(other.board) {
+            true
+        } else if other.board.is_ancestor_of(self.board) {
+            other.age.is_zero()
+        } else if self.age.abs_diff(other.age) < SAME_AGE {
             self.instance < other.instance
         } else {
             self.age > other.age

@@ -73,6 +73,26 @@ async fn a_node_that_was_killed_gets_back_in_at_another_address() {
 }
 
 #[tokio::test]
+async fn original_board_wins_over_a_clone_that_started_first() {
+    let identity = Identity::generate();
+    let on_board = |instance, lineage: &[u64]| {
+        let mut config = process(&identity, instance);
+        config.board.lineage = lineage.to_vec();
+        start(config)
+    };
+    let hub = start(config());
+    let clone = on_board(1, &[7, 8]);
+    clone.transport.connect(Target::Addr(hub.addr())).await.unwrap();
+    let original = on_board(2, &[7]);
+    eventually("the original has an age", || original.transport.inner.age() > Duration::from_millis(2)).await;
+    original.transport.connect(Target::Addr(hub.addr())).await.unwrap();
+    assert_eq!(hub.transport.peers()[0].instance, 2);
+    assert!(original.transport.connect(Target::Addr(clone.addr())).await.is_err());
+    eventually("the clone is on standby", || clone.transport.stands_by_for().is_some()).await;
+    assert_eq!(original.transport.stands_by_for(), None);
+}
+
+#[tokio::test]
 async fn older_process_wins_after_partition() {
     let identity = Identity::generate();
     let here = start(config());

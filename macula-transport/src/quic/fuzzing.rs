@@ -20,6 +20,7 @@ pub fn hello(frame: &Frame, peer: NodeId, binding: &[u8]) -> bool {
         versions: VersionRange::CURRENT,
         agent: String::new(),
         instance: 1,
+        board: crate::Board::default(),
         age: Duration::ZERO,
         is_closed: false,
     };

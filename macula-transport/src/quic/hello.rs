@@ -27,6 +27,7 @@ use prost::Message as _;
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, WriteError};
 
 use super::addresses::canonical;
+use super::board::Board;
 use super::certificate::peer_chain;
 use super::codes::refusal_of;
 use super::path::is_virtual;
@@ -52,6 +53,7 @@ pub(crate) struct LocalHello {
     pub(crate) versions: VersionRange,
     pub(crate) agent: String,
     pub(crate) instance: u64,
+    pub(crate) board: Board,
     /// How long this process has been serving.
     pub(crate) age: Duration,
     /// Whether this node requires CA-issued certificates. Used to validate the peer's hello, and not sent.
@@ -67,6 +69,7 @@ pub(crate) struct PeerHello {
     pub(crate) version: Version,
     pub(crate) agent: String,
     pub(crate) instance: u64,
+    pub(crate) board: Board,
     /// How long the peer's process has been serving, or zero if it did not report that.
     pub(crate) age: Duration,
 }
@@ -156,6 +159,9 @@ fn hello(me: &LocalHello, identity: &Identity, binding: &[u8]) -> Result<Frame, 
         binding: Bytes::copy_from_slice(binding),
         instance: me.instance,
         age_ms: u64::try_from(me.age.as_millis()).unwrap_or(u64::MAX),
+        lineage: me.board.lineage.iter().flat_map(|epoch| epoch.to_be_bytes()).collect(),
+        hardware: me.board.hardware,
+        host_name: me.board.host_name.clone(),
     };
     let signed = seal(identity.secret(), Domain::HELLO, body.encode_to_vec().into());
     frame(FrameKind::HELLO, &wire::Hello { signed: Some(signed) })
@@ -216,6 +222,7 @@ pub(super) fn check(
         version,
         agent: body.agent.chars().filter(|c| !c.is_control()).take(AGENT_BYTES_MAX).collect(),
         instance: body.instance,
+        board: Board::from_wire(&body),
         age: Duration::from_millis(body.age_ms),
     })
 }

@@ -13,6 +13,7 @@ fn local_hello(identity: &Identity) -> LocalHello {
         versions: VersionRange::CURRENT,
         agent: "test/1\n".into(),
         instance: 3,
+        board: Board::default(),
         age: Duration::from_secs(4),
         is_closed: false,
     }

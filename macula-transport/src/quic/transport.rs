@@ -23,10 +23,11 @@ use tokio_util::task::TaskTracker;
 use super::accept::{SourceSlot, Sources};
 use super::addresses::canonical;
 use super::backoff::DialFailures;
+use super::board::BoardCheck;
 use super::config::{BindError, QuicConfig};
 use super::crossing::Crossings;
 use super::dial::{DialTarget, Outcome, PendingDial};
-use super::duplicate::Duplicates;
+use super::duplicate::{Duplicates, InstalledCheck};
 use super::endpoint::{self, NodeRuntime, NodeSocket};
 use super::hello::{LocalHello, PeerHello};
 use super::link::{Link, NewLink};
@@ -168,6 +169,16 @@ impl QuicTransport {
     /// While that process is alive, this one stays on standby and has no connections.
     pub fn stands_by_for(&self) -> Option<SocketAddr> {
         self.inner.original()
+    }
+
+    /// Returns the peer that has lately refused this node as the clone of another machine.
+    pub fn refused_as_clone_by(&self) -> Option<NodeId> {
+        self.inner.refused_as_clone_by()
+    }
+
+    /// Lets `check` decide which of the machines with one key is admitted.
+    pub fn set_board_check(&self, check: BoardCheck) {
+        self.inner.duplicates.lock().check = Some(InstalledCheck(check));
     }
 }
 
@@ -344,6 +355,7 @@ impl Inner {
             versions: self.config.versions,
             agent: self.config.agent.clone(),
             instance: self.config.instance,
+            board: self.config.board.clone(),
             age: self.age(),
             is_closed: !self.credentials.trust().is_open(),
         }

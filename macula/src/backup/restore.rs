@@ -19,6 +19,7 @@ use super::reader::{Entry, Extractor};
 use super::{BackupError, BackupReader, Manifest, service_files};
 use crate::config::SavedFile;
 use crate::data_dir::DataDir;
+use crate::node::wiring::lineage;
 use crate::node::wiring::restoration::record::{RestoreRecord, STAMP_FILE};
 use crate::sys;
 
@@ -97,6 +98,7 @@ impl BackupReader<'_> {
         };
         record.write(&scratch).map_err(BackupError::file(&scratch))?;
         let _ = fs::remove_file(scratch.join(STAMP_FILE));
+        let _ = fs::remove_file(scratch.join(lineage::FILE));
         let withdrawn = prepare_issuer(&MeshFiles::of(&scratch), options);
         let withdrawn_tickets = withdrawn.map_err(|error| BackupError::File(error.to_string()))?;
 

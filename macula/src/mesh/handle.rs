@@ -17,6 +17,7 @@ use macula_trust::{
 use crate::Operator;
 use crate::node::wiring::enrolment::provenance;
 use crate::node::wiring::segments;
+use crate::node::wiring::sites::succession::ClonedBoard;
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
@@ -238,6 +239,16 @@ impl Mesh {
     /// Returns the nodes that are [marked for replacement](BoardDecision::Replace) and not yet retired, each with its scope.
     pub fn replaced_boards(&self) -> Vec<(NodeId, String)> {
         self.node.manager().map(|manager| manager.replaced_boards()).unwrap_or_default()
+    }
+
+    /// Makes the [clone](crate::sites::Site::clones) of a site its board, with the messages in its outbox. This node then refuses
+    /// the original instead.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if the site is online, or unless this node has lately refused exactly one clone of it.
+    pub fn adopt_clone(&self, site: NodeId) -> Answer<ClonedBoard> {
+        let keeper = self.node.inner.sites.clone();
+        self.node.on_node(async move { Ok(keeper.adopt_clone(site).await?) })
     }
 
     /// Records a decision about a board and the scope `name`. It applies to the fleet tickets of this node.

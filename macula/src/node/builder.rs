@@ -57,6 +57,7 @@ pub struct NodeBuilder {
     policy: Option<Policy>,
     on_start: Vec<OnStart>,
     layers: CustomLayers,
+    machine: Option<crate::config::Machine>,
     #[cfg(feature = "testing")]
     injected: crate::testing::Injected,
 }
@@ -78,6 +79,7 @@ impl NodeBuilder {
             policy: None,
             on_start: Vec::new(),
             layers: CustomLayers::default(),
+            machine: None,
             #[cfg(feature = "testing")]
             injected: Default::default(),
         }
@@ -271,6 +273,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Simulates the machine by which a site's board is told from its clones.
+    #[cfg(feature = "testing")]
+    pub fn machine(mut self, machine: crate::config::Machine) -> Self {
+        self.machine = Some(machine);
+        self
+    }
+
     /// Injects test doubles and faults.
     #[cfg(feature = "testing")]
     pub fn injected(mut self, injected: crate::testing::Injected) -> Self {
@@ -335,6 +344,7 @@ impl NodeBuilder {
             on_caller_runtime: self.on_caller_runtime,
             emulates_first_release: self.emulates_first_release,
             layers: self.layers,
+            machine: self.machine,
             #[cfg(feature = "testing")]
             injected: self.injected,
         };

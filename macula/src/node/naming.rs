@@ -47,11 +47,18 @@ impl Naming {
         self.label(&id).map_or_else(|| id.short(), |label| label.to_string())
     }
 
-    /// Returns the name that a node claims. If the claim is void, returns the node's scope instead.
+    /// Returns the name that a node claims. If the claim is void, returns the node's scope instead, and for a server `NAME-server`.
     pub(crate) fn checked(&self, id: &NodeId, claim: &str) -> Option<Arc<str>> {
         let scope = self.store.certified_scope(id);
         let is_valid = scope.as_deref() == Some(claim) || !self.is_reserved(id, claim, scope.is_some());
-        if is_valid { Some(claim.into()) } else { scope.map(Into::into) }
+        if is_valid {
+            return Some(claim.into());
+        }
+        let of_server = || {
+            Some(format!("{claim}-server"))
+                .filter(|it| self.is_server(id) && !self.is_reserved(id, it, false))
+        };
+        scope.or_else(of_server).map(Into::into)
     }
 
     /// Returns whether a node holds the mesh's key, and has no scope.

@@ -21,6 +21,8 @@ pub(crate) struct StartOptions {
     #[cfg_attr(not(feature = "coordination"), allow(dead_code, reason = "only coordination uses it"))]
     pub(crate) emulates_first_release: bool,
     pub(crate) layers: CustomLayers,
+    /// A simulated machine, which stands in for the real one.
+    pub(crate) machine: Option<macula_config::Machine>,
     #[cfg(feature = "testing")]
     pub(crate) injected: crate::testing::Injected,
 }
@@ -34,6 +36,7 @@ impl StartOptions {
             on_caller_runtime: false,
             emulates_first_release: false,
             layers: CustomLayers::default(),
+            machine: None,
             #[cfg(feature = "testing")]
             injected: Default::default(),
         }

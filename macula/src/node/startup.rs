@@ -78,7 +78,7 @@ use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
-use crate::node::wiring::{durable, enrolment, network, tags, upgrade};
+use crate::node::wiring::{durable, enrolment, lineage, network, tags, upgrade};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -456,14 +456,16 @@ fn spawn_tasks(inner: &Inner) -> Result<(), SpawnError> {
 
 fn bind(
     config: &Config,
-    _start_options: &StartOptions,
+    start_options: &StartOptions,
     identity: Identity,
     trust: Trust,
     book: &Arc<AddressBook>,
     data: Option<&DataDir>,
     feed: &EventLog,
 ) -> Result<QuicTransport, StartError> {
+    let board = data.map(|data| lineage::advance(config, data, &identity, start_options.machine.as_ref()));
     let mut quic = QuicConfig::new(identity, config.node.address);
+    quic.board = board.unwrap_or_default();
     quic.events = feed.events(Layer::Transport);
     quic.advertise.clone_from(&config.node.advertise);
     quic.is_metered = config.node.metered;
@@ -483,8 +485,8 @@ fn bind(
     quic.mtu_max = config.quic.mtu_max;
     #[cfg(feature = "testing")]
     {
-        quic.line_faults.clone_from(&_start_options.injected.line_faults);
-        quic.memory_udp.clone_from(&_start_options.injected.network);
+        quic.line_faults.clone_from(&start_options.injected.line_faults);
+        quic.memory_udp.clone_from(&start_options.injected.network);
         if quic.memory_udp.is_some() {
             // Idle timeouts must follow a paused clock too.
             quic.clock = Arc::new(DatedClock(Arc::new(TokioClock::default())));

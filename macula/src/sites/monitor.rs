@@ -30,12 +30,17 @@ impl Operator<'_> {
             return statuses;
         }
         let own_health = query::own_report(self.node).health;
+        let now = self.node.inner.sites.now();
         let monitor = self.node.inner.sites.monitor.lock();
         let roster = self.node.inner.sites.roster();
         for (name, id) in &monitor.by_name {
             let Some(entry) = roster.entries().get(id) else { continue };
             let status = match monitor.schedule.is_online(id) {
-                Some(true) => status_of(entry.report.as_ref().map(|it| it.health).unwrap_or_default()),
+                Some(true) => {
+                    let reported = status_of(entry.report.as_ref().map(|it| it.health).unwrap_or_default());
+                    let has_clone = !entry.succession.active_clones(now).is_empty();
+                    if has_clone { reported.max(SiteStatus::Degraded) } else { reported }
+                }
                 Some(false) => SiteStatus::Offline,
                 None if *id != self.node.node_id() => continue,
                 None if monitor.schedule.is_cut_off() => SiteStatus::CutOff,

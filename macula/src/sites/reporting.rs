@@ -16,10 +16,13 @@ use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
 /// The events that make up the audit trail.
-const AUDITED: [&str; 19] = [
+const AUDITED: [&str; 22] = [
     "board_decided",
+    "board_moved",
     "board_outbox_lost",
     "board_sessions_lost",
+    "clone_adopted",
+    "clone_refused",
     "config_changed",
     "config_changed_locally",
     "config_rolled_back",

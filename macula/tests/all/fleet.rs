@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use macula::backup::{BackupReader, RestoreOptions};
-use macula::config::ConfigEdit;
+use macula::config::{ConfigEdit, Machine};
 use macula::mesh::{BoardDecision, FleetTerms, Invite, MeshError};
 use macula::pubsub::SubscribeOptions;
 use macula::pubsub::durable::WhenFull;
@@ -309,6 +309,107 @@ async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
     fleet.server.operator().retire_site(shop.node_id(), false).await.unwrap();
     assert_eq!(mesh.label_of(&laptop.node_id()).as_deref(), Some("site1"), "the name is free again");
     assert_eq!(mesh.label_with(&id, "site1").as_deref(), Some("site0"));
+}
+
+fn copy_card(from: &std::path::Path, to: &std::path::Path) {
+    std::fs::create_dir(to).unwrap();
+    std::fs::set_permissions(to, from.metadata().unwrap().permissions()).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_card(&entry.path(), &to.join(entry.file_name())),
+            false => _ = std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap(),
+        }
+    }
+}
+
+/// Sites whose boards have simulated hardware. The card of board 1 is a copy of that of board 0.
+impl Fleet {
+    async fn with_cloned_card() -> (Self, macula::NodeId) {
+        let fleet = Self::start(0).await;
+        let van =
+            fleet.board_builder(0, "van").await.machine(Machine::new("van", "0")).start().await.unwrap();
+        sleep(SETTLED).await;
+        van.shutdown().await;
+        copy_card(&fleet.data.path().join("node0"), &fleet.data.path().join("node1"));
+        (fleet, van.node_id())
+    }
+
+    async fn switch_on(&self, n: u8) -> Node {
+        let network = self.internet.site(Router::home([198, 51, 100, n + 1].into()));
+        let board = builder(network, &self.data, &format!("node{n}")).listen("192.168.1.2:4000").name("van");
+        let board = board.set("scope.enabled", "true").set("scope.shared", "fleet/#");
+        let node = board.machine(Machine::new("van", &n.to_string())).start().await.unwrap();
+        sleep(SETTLED).await;
+        node
+    }
+
+    async fn restart_server(&mut self) {
+        self.server.shutdown().await;
+        self.server = builder(self.internet.clone(), &self.data, "server")
+            .listen("203.0.113.1:4000")
+            .start()
+            .await
+            .unwrap();
+        sleep(2 * SETTLED).await;
+    }
+
+    /// Returns the number of the board that is connected to the server.
+    fn connected_board(&self) -> Option<u8> {
+        let peer = self.server.operator().peers().pop()?;
+        (0..2).find(|n| peer.remote.ip().to_canonical() == std::net::IpAddr::from([198, 51, 100, n + 1]))
+    }
+}
+
+async fn asks_for_reset(node: &Node) -> bool {
+    let report = format!("{:?}", node.operator().health_report().await);
+    report.contains("clone of") && report.contains("fleet reset")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clone_stays_refused_while_the_original_is_off_until_it_is_adopted() {
+    let (mut fleet, id) = Fleet::with_cloned_card().await;
+    let van = fleet.switch_on(0).await;
+    let clone = fleet.switch_on(1).await;
+    assert!(
+        asks_for_reset(&fleet.server).await && asks_for_reset(&clone).await && !asks_for_reset(&van).await
+    );
+    let refused = fleet.server.operator().mesh().adopt_clone(id).await.unwrap_err();
+    assert!(refused.to_string().contains("is online"), "{refused}");
+
+    van.shutdown().await;
+    fleet.restart_server().await;
+    sleep(10 * SETTLED).await;
+    assert_eq!(fleet.connected_board(), None);
+    assert_eq!(fleet.server.operator().known_sites()[1].clones.len(), 1);
+
+    fleet.server.operator().mesh().adopt_clone(id).await.unwrap();
+    fleet.restart_server().await;
+    assert_eq!(fleet.connected_board(), Some(1));
+    assert!(!asks_for_reset(&fleet.server).await && !asks_for_reset(&clone).await);
+    let van = fleet.switch_on(0).await;
+    assert_eq!((fleet.connected_board(), asks_for_reset(&van).await), (Some(1), true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_moved_card_works_without_a_warning_and_yields_if_its_original_returns() {
+    let (mut fleet, _) = Fleet::with_cloned_card().await;
+    let clone = fleet.switch_on(1).await;
+    assert_eq!((fleet.connected_board(), asks_for_reset(&fleet.server).await), (Some(1), false));
+
+    fleet.restart_server().await;
+    let van = fleet.switch_on(0).await;
+    assert_eq!((fleet.connected_board(), asks_for_reset(&fleet.server).await), (Some(0), true));
+    assert!(fleet.server.operator().known_sites()[1].clones[0].served.is_some());
+    let mut readings = fleet.server.subscribe("sites.van.#").await.unwrap();
+    sleep(SETTLED).await;
+    for (board, payload) in [(&clone, "of the clone"), (&van, "of the van")] {
+        let _ = board.publish("sites.van.meter", payload).await;
+    }
+    assert_eq!(&readings.recv().await.unwrap().payload[..], b"of the van");
+
+    clone.shutdown().await;
+    sleep(4 * SETTLED).await;
+    assert_eq!((fleet.connected_board(), asks_for_reset(&fleet.server).await), (Some(0), false));
 }
 
 #[tokio::test(start_paused = true)]

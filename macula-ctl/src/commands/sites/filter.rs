@@ -12,6 +12,7 @@ pub(super) async fn all(client: &Client, is_cached: bool) -> Result<Vec<Site>, C
 
 pub(super) fn has_problem(site: &Site) -> bool {
     site.settings_problem.is_some()
+        || !site.clones.is_empty()
         || !site.failed_checks.is_empty()
         || !site.failing_plugins.is_empty()
         || site.error.is_some()

@@ -128,7 +128,7 @@ impl Client {
             agent: "hostile".into(),
             binding: Bytes::copy_from_slice(binding),
             instance: 1,
-            age_ms: 0,
+            ..Default::default()
         };
         let signed = seal(self.identity.secret(), Domain::HELLO, body.encode_to_vec().into());
         frame(FrameKind::HELLO, &wire::Hello { signed: Some(signed) })

@@ -37,6 +37,7 @@ impl Node {
             .chain(self.gateway_checks())
             .chain(self.scope_check())
             .chain(super::scope::duplicate_name_check(self))
+            .chain(super::scope::clone_check(self))
             .chain(self.restore_check())
             .chain(super::clock::clock_check(core.durable.clock()))
             .chain(self.plugin_checks())

@@ -2,7 +2,7 @@
 
 use macula_diagnostics::Finding;
 use macula_diagnostics::health::HealthFinding;
-use macula_diagnostics::health::name::SCOPE;
+use macula_diagnostics::health::name::{IDENTITY, SCOPE};
 use macula_diagnostics::text::count;
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
@@ -82,5 +82,49 @@ pub(super) fn duplicate_name_check(node: &Node) -> Option<HealthFinding> {
             ids.join(" and ")
         ),
         "find the wrong one in `macula_ctl sites`, and run `macula_ctl sites retire --yes ID`",
+    ))
+}
+
+/// Reports that this board is a clone, or at a server that a site has one.
+pub(super) fn clone_check(node: &Node) -> Option<HealthFinding> {
+    let core = &node.inner.core;
+    let site = |id| core.naming.display(id);
+    if let Some(server) = core.transport.as_quic()?.refused_as_clone_by() {
+        let (own, server) = (site(node.node_id()), site(server));
+        return Some(Finding::failure(
+            IDENTITY,
+            format!(
+                "{server} refuses this board as a clone of the site {own}, so its devices' messages stay in its outbox"
+            ),
+            format!(
+                "stop the node and run `macula_ctl fleet reset`, which deletes those messages. If this board replaces the \
+                 original, run `macula_ctl fleet adopt {own}` at the server instead"
+            ),
+        ));
+    }
+    let now = node.inner.sites.now();
+    let mut clones = Vec::new();
+    for (id, entry) in node.inner.sites.roster().entries() {
+        clones.extend(entry.succession.active_clones(now).into_iter().map(|clone| (*id, clone)));
+    }
+    clones.retain(|(id, _)| !node.inner.trust_store.is_retired(id));
+    let (id, clone) = clones.first()?;
+    let name = site(*id);
+    let served = clone.served.map(|(start, end)| {
+        let minutes = count(end.0.saturating_sub(start.0).div_ceil(60_000), "minute", "minutes");
+        format!("; for up to {minutes}, its readings were filed under {name} and it got that site's commands")
+    });
+    let more = (clones.len() > 1).then(|| format!(" (`macula_ctl sites` lists {} clones)", clones.len()));
+    Some(Finding::warning(
+        IDENTITY,
+        format!(
+            "a clone of the card of {name} has the same key, and is refused: {clone}{}{}",
+            served.unwrap_or_default(),
+            more.unwrap_or_default()
+        ),
+        format!(
+            "stop the clone's node, and run `macula_ctl fleet reset` there. If it replaces the original, run \
+             `macula_ctl fleet adopt {name}` here"
+        ),
     ))
 }

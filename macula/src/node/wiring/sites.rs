@@ -5,6 +5,7 @@
 
 pub(crate) mod roster;
 pub(crate) mod schedule;
+pub(crate) mod succession;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,11 +13,11 @@ use std::time::Duration;
 
 use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
-use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis};
-use macula_transport::Transport as _;
+use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis, report};
 use macula_transport::file::{JournaledFile, load_or_quarantine};
 use macula_transport::tasks::spawn_blocking;
-use macula_trust::CertificateManager;
+use macula_transport::{Arrival, BoardVerdict, Transport as _};
+use macula_trust::{CertificateManager, MeshError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep};
@@ -24,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::roster::{Occasion, Roster, Sighting, Unsaved};
 use self::schedule::Schedule;
+use self::succession::{Change, ClonedBoard};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;
@@ -107,7 +109,93 @@ impl SiteKeeper {
             queries: Semaphore::new(QUERIES_MAX),
         };
         drop(keeper.updated());
-        Arc::new(keeper)
+        let keeper = Arc::new(keeper);
+        if let Some(quic) = core.transport.as_quic() {
+            let keeper = Arc::downgrade(&keeper);
+            quic.set_board_check(Arc::new(move |arrival| {
+                keeper.upgrade().map_or(BoardVerdict::Undecided, |keeper| keeper.judge(arrival))
+            }));
+        }
+        keeper
+    }
+
+    /// Decides whether a process with a site's key is the site's board. Only servers do, since an operator can overrule them.
+    fn judge(&self, arrival: Arrival<'_>) -> BoardVerdict {
+        let Arrival { peer, board, address, rival, .. } = arrival;
+        let is_site = || {
+            board.epoch().is_some()
+                || rival.is_some() && self.core.peer_view.trust_store.certified_scope(&peer).is_some()
+        };
+        if !self.has_key() || !is_site() {
+            return BoardVerdict::Undecided;
+        }
+        let mut roster = self.roster.lock();
+        let Some(succession) = roster.succession_mut(peer) else { return BoardVerdict::Undecided };
+        let address = address.map(|address| address.ip().to_canonical());
+        let (verdict, change) = succession.judge(board, address, rival, self.clock.unix());
+        let Some(change) = change else { return verdict };
+        roster.mark_unsaved(
+            &peer,
+            if matches!(change, Change::Cloned(_)) { Unsaved::Clone } else { Unsaved::Identity },
+        );
+        drop(roster);
+        self.changed.notify_one();
+        let events = &self.core.events;
+        let site = self.core.naming.display(peer);
+        match change {
+            Change::Recorded => {}
+            Change::Moved => report!(
+                events,
+                Info,
+                "board_moved",
+                "a site's card runs on other hardware",
+                node = peer,
+                site = site
+            ),
+            Change::Cloned(clone) => report!(
+                events,
+                Warn,
+                "clone_refused",
+                "a second board has a site's key, and needs `macula_ctl fleet reset`",
+                node = peer,
+                site = site,
+                clone = clone,
+                served_ms =
+                    clone.served.map(|(start, end)| format!("{}..{}", start.0, end.0)).unwrap_or_default()
+            ),
+        }
+        verdict
+    }
+
+    /// Returns the time by which clones count as active.
+    pub(crate) fn now(&self) -> UnixMillis {
+        self.clock.unix()
+    }
+
+    /// Makes a site's clone its board, and saves that.
+    pub(crate) async fn adopt_clone(&self, site: NodeId) -> Result<ClonedBoard, MeshError> {
+        let adopted = {
+            let mut roster = self.updated();
+            let refusal = |reason| MeshError::NotAdoptable { site, reason };
+            let entry = roster.entries().get(&site).ok_or(MeshError::NoSite(site))?;
+            if entry.presence == Some(MemberState::Alive) {
+                return Err(refusal("the site's board is online, so switch it off first"));
+            }
+            let succession = roster.succession_mut(site).ok_or(MeshError::NoSite(site))?;
+            let adopted = succession.adopt(self.now()).map_err(refusal)?;
+            roster.mark_unsaved(&site, Unsaved::Clone);
+            adopted
+        };
+        self.save(false).await;
+        report!(
+            self.core.events,
+            Info,
+            "clone_adopted",
+            "a clone has become its site's board",
+            node = site,
+            clone = adopted
+        );
+        Ok(adopted)
     }
 
     /// Returns the roster as it is.
@@ -190,7 +278,9 @@ impl SiteKeeper {
     }
 
     async fn follow(&self, stop: &CancellationToken) {
-        let mut writes = RateLimiter::default();
+        let mut list_writes = RateLimiter::default();
+        // Flapping sites must not delay the record of a clone.
+        let mut clone_writes = RateLimiter::default();
         let mut certificates = self.core.peer_view.trust_store.subscribe();
         while !stop.is_cancelled() {
             // A new subscription skips the events that the update covers.
@@ -199,7 +289,9 @@ impl SiteKeeper {
             // A new certificate may have changed this node's segment.
             tags::update_segment(&self.core);
             let threshold = if self.is_server() { Unsaved::Presence } else { Unsaved::Identity };
-            let is_due = self.updated().unsaved >= threshold;
+            let unsaved = self.updated().unsaved;
+            let is_due = unsaved >= threshold;
+            let writes = if unsaved == Unsaved::Clone { &mut clone_writes } else { &mut list_writes };
             let delay = writes.delay(WRITE_RATE, self.clock.now()).filter(|_| is_due);
             if is_due && delay.is_none() {
                 writes.charge(WRITE_RATE, 1, self.clock.now());

@@ -94,6 +94,11 @@ pub(crate) fn provenance(data: &DataDir) -> Provenance {
     if MeshFiles::of(data.path()).is_member() { provenance } else { provenance.min(Provenance::Uncertain) }
 }
 
+/// Returns whether an operator has restored the node, and no member has admitted it since. Blocks on disk I/O.
+pub(crate) fn is_new_restore(data: &DataDir) -> bool {
+    RestoreRecord::read(data.path()).is_some_and(|it| !(it.is_copy || it.was_admitted || it.has_resumed))
+}
+
 pub(super) fn recorded_generation(data: &DataDir) -> Option<u64> {
     std::fs::read_to_string(data.path().join(STAMP_FILE)).ok()?.parse().ok()
 }

@@ -10,6 +10,7 @@ use macula_proto::{NodeId, UnixMillis};
 use macula_transport::is_global;
 use serde::{Deserialize, Serialize};
 
+use super::succession::Succession;
 use crate::node::wiring::tags::version_of;
 
 /// Maximum number of entries. At the limit, retired nodes are forgotten first, and then new nodes are not recorded.
@@ -118,6 +119,8 @@ pub(crate) struct Sighting {
 pub(crate) struct Entry {
     pub(crate) sighting: Sighting,
     pub(crate) report: Option<SiteReport>,
+    /// The boards that have had the node's key. Only servers record them.
+    pub(crate) succession: Succession,
     /// The node's state while it is alive or suspect.
     pub(crate) presence: Option<MemberState>,
     /// Whether the node has had a certificate. Other nodes are forgotten with their membership.
@@ -135,6 +138,8 @@ pub(crate) enum Unsaved {
     Presence,
     /// A node is new or has another name.
     Identity,
+    /// A site has a clone, which must stay refused after a crash.
+    Clone,
 }
 
 /// The circumstances of a write, which determine how accurate its times will be when they are loaded.
@@ -163,6 +168,8 @@ struct SavedEntry {
     seen: Sighting,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     report: Option<SiteReport>,
+    #[serde(default, skip_serializing_if = "Succession::is_empty")]
+    succession: Succession,
 }
 
 impl Roster {
@@ -175,7 +182,7 @@ impl Roster {
         if let Some(entry) = entry(&mut self.entries, id).filter(|entry| !entry.is_enrolled) {
             entry.is_enrolled = true;
             entry.has_changed = true;
-            self.unsaved = Unsaved::Identity;
+            self.unsaved = self.unsaved.max(Unsaved::Identity);
         }
     }
 
@@ -230,7 +237,7 @@ impl Roster {
             ..newer
         };
         if merged.name != entry.sighting.name {
-            self.unsaved = Unsaved::Identity;
+            self.unsaved = self.unsaved.max(Unsaved::Identity);
         }
         entry.has_changed |= merged != entry.sighting;
         entry.sighting = merged;
@@ -240,6 +247,18 @@ impl Roster {
     pub(crate) fn set_report(&mut self, id: &NodeId, report: Option<SiteReport>) {
         if let Some(entry) = self.entries.get_mut(id) {
             entry.report = report;
+        }
+    }
+
+    /// Returns the boards of a node. The caller has to [mark](Self::mark_unsaved) a change.
+    pub(crate) fn succession_mut(&mut self, id: NodeId) -> Option<&mut Succession> {
+        entry(&mut self.entries, id).map(|entry| &mut entry.succession)
+    }
+
+    pub(crate) fn mark_unsaved(&mut self, id: &NodeId, importance: Unsaved) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.has_changed = true;
+            self.unsaved = self.unsaved.max(importance);
         }
     }
 
@@ -261,7 +280,10 @@ impl Roster {
                 !occasion.tracks_presence || entry.presence.is_some() && !occasion.is_final;
             let mut seen = entry.sighting.clone();
             seen.is_approximate |= may_be_seen_later;
-            (id.to_string(), SavedEntry { seen, report: entry.report.clone() })
+            (
+                id.to_string(),
+                SavedEntry { seen, report: entry.report.clone(), succession: entry.succession.clone() },
+            )
         };
         let mut sites = BTreeMap::new();
         sites.extend(self.entries.iter().filter(|(_, it)| includes(it)).map(saved));
@@ -282,10 +304,10 @@ impl Roster {
         if version != FILE_VERSION {
             return Err(format!("unsupported version {version}: this release reads version {FILE_VERSION}"));
         }
-        for (id, SavedEntry { seen, report }) in sites {
+        for (id, SavedEntry { seen, report, succession }) in sites {
             let id = id.parse::<NodeId>().map_err(|error| error.to_string())?;
             if let Some(entry) = entry(&mut self.entries, id) {
-                *entry = Entry { sighting: seen, report, is_enrolled: true, ..Entry::default() };
+                *entry = Entry { sighting: seen, report, succession, is_enrolled: true, ..Entry::default() };
             }
         }
         Ok(())
