@@ -9,7 +9,7 @@ use std::{fs, io};
 use futures_util::future::join_all;
 use macula::authorization::{Principal, Right};
 use macula::data_dir::file::{load_or_quarantine, replace_own};
-use macula::membership::{Event, MemberState};
+use macula::membership::{Event, EventError, MemberState};
 use macula::pubsub::durable::DropReason;
 use macula::tasks::spawn_blocking;
 use macula::{Call, HandlerError, Member, NodeId, Reply};
@@ -105,8 +105,10 @@ impl WillServer {
                 tokio::select! {
                     biased;
                     () = sleep_until(deadline.unwrap_or(earliest)), if deadline.is_some() => break,
-                    event = events.recv() => if let Ok(Event::Left(member)) = event {
-                        self.ledger.lock().on_left(&member.id());
+                    event = events.recv() => match event {
+                        Ok(Event::Left(member)) => self.ledger.lock().on_left(&member.id()),
+                        Err(EventError::Closed) => return,
+                        _ => {}
                     },
                     () = self.changed.notified() => {}
                 }
