@@ -77,6 +77,8 @@ macula_proto::opaque_debug!(UserEntry);
 struct Section {
     /// The names of its sites. A final `*` matches any ending.
     sites: Vec<String>,
+    /// Whether it is a `[site.NAME]`.
+    is_single: bool,
     settings: Vec<Entry>,
     users: Vec<UserEntry>,
 }
@@ -158,11 +160,20 @@ impl FleetFile {
 
     /// Returns the values of a site. For the empty name, these are the values of `[all]`.
     pub fn values_for(&self, site: &str) -> SiteValues {
-        let site = site.to_ascii_lowercase();
-        let is_match =
-            |name: &String| name.strip_suffix('*').map_or(*name == site, |start| site.starts_with(start));
+        self.values_for_names(&[site.into()])
+    }
+
+    /// Returns the values of a site that has had these `names`, from the current to the first.
+    ///
+    /// The sections for any of them apply. A `[site.NAME]` overrides those with earlier names.
+    pub fn values_for_names(&self, names: &[String]) -> SiteValues {
+        let mut sections: Vec<&Section> = self.sections.iter().filter(|it| !it.is_single).collect();
+        sections.retain(|section| names.iter().any(|name| section.selects(name)));
+        for name in names.iter().rev() {
+            sections.extend(self.sections.iter().filter(|it| it.is_single && it.selects(name)));
+        }
         let mut values = SiteValues::default();
-        for section in self.sections.iter().filter(|section| section.sites.iter().any(is_match)) {
+        for section in sections {
             for Entry { key, value, .. } in &section.settings {
                 values.settings.insert(key.name.into(), value.to_string());
             }
@@ -186,6 +197,15 @@ impl FleetFile {
         let mut users: Vec<_> = self.sections.iter().flat_map(|section| &section.users).collect();
         macula_proto::sort::by_key(&mut users, |user| user.span.start);
         users
+    }
+}
+
+impl Section {
+    fn selects(&self, site: &str) -> bool {
+        let site = site.to_ascii_lowercase();
+        self.sites
+            .iter()
+            .any(|name| name.strip_suffix('*').map_or(*name == site, |start| site.starts_with(start)))
     }
 }
 
@@ -220,7 +240,7 @@ impl Parser {
                 self.fault(item, &format!("not the name of a site: {why}"));
             }
             let section = self.section(&format!("site.{name}"), item);
-            sections.push(Section { sites: vec![name.to_ascii_lowercase()], ..section });
+            sections.push(Section { sites: vec![name.to_ascii_lowercase()], is_single: true, ..section });
         }
         sections
     }
@@ -344,6 +364,15 @@ mod tests {
         );
         assert_eq!(first.users, [("b".into(), "x y".into())].into());
         assert_eq!(shop.users, [("a".into(), "p".into())].into());
+    }
+
+    #[test]
+    fn a_renamed_site_keeps_the_sections_of_its_earlier_names() {
+        let text = "[site.bus]\nrouting.k = 4\nusers.c = []\n[site.van-1]\nrouting.k = 5\nusers.a = 'p'\n\
+                    [group.vans]\nsites = ['van-*']\nusers.b = 'q'\nusers.c = 'r'";
+        let values = FleetFile::parse("f", text).unwrap().values_for_names(&["bus".into(), "van-1".into()]);
+        assert_eq!(values.settings["routing.k"], "4");
+        assert_eq!(values.users.keys().collect::<Vec<_>>(), ["a", "b"]);
     }
 
     #[test]

@@ -12,12 +12,20 @@ impl Config {
     /// # Errors
     /// Fails if the scope has no name, or not the certified one.
     pub fn build_scope(&self, certified: Option<&str>) -> Result<Option<Scope>, ConfigError> {
+        self.build_named_scope(self.scope.name.as_deref(), certified)
+    }
+
+    fn build_named_scope(
+        &self,
+        configured: Option<&str>,
+        certified: Option<&str>,
+    ) -> Result<Option<Scope>, ConfigError> {
         let section = &self.scope;
         if !section.enabled {
             return Ok(None);
         }
         let derived = self.derived_scope_name();
-        let Some(name) = section.name.as_deref().or(certified).or(derived.as_deref()) else {
+        let Some(name) = configured.or(certified).or(derived.as_deref()) else {
             if section.name_from != NameSource::Node {
                 let cause = self.machine_name().err().unwrap_or_default();
                 return Err(invalid(
@@ -51,6 +59,25 @@ impl Config {
             return Err(invalid(self, "node.realms", &rule));
         }
         Ok(Some(scope))
+    }
+
+    /// Like [`build_scope`](Self::build_scope), for a name that an operator has assigned. It overrides `scope.name`.
+    ///
+    /// # Errors
+    /// Fails if `scope.prefix` leaves no room for the name.
+    pub fn build_assigned_scope(&self, name: &str) -> Result<Option<Scope>, ConfigError> {
+        self.build_named_scope(None, Some(name))
+    }
+
+    /// Returns the machine's current host name, if a scope that is not certified would be named after it.
+    pub fn scope_host_name(&self) -> Option<String> {
+        let is_source = self.scope.name_from == NameSource::Hostname && self.scope.name.is_none();
+        is_source.then(|| self.machine_name().ok())?
+    }
+
+    /// Like [`scope_host_name`](Self::scope_host_name), for the host name that the machine has after its next boot.
+    pub fn saved_scope_host_name(&self) -> Option<String> {
+        self.scope_host_name().and_then(|_| read_name(sys::SAVED_HOST_NAME_FILES, false).ok())
     }
 
     /// Returns the name that the node reports with a ticket, which a fleet ticket makes its scope.

@@ -29,6 +29,9 @@ pub(crate) const SUN_PATH_BYTES: usize =
 /// The file that has the host name on Linux.
 pub(crate) const HOST_NAME_FILES: &[&str] = &["/proc/sys/kernel/hostname"];
 
+/// The file from which Linux systems set the host name when they boot.
+pub(crate) const SAVED_HOST_NAME_FILES: &[&str] = &["/etc/hostname"];
+
 /// The files that may have the board's serial number on Linux, in order of precedence.
 pub(crate) const SERIAL_FILES: &[&str] = &[
     "/sys/firmware/devicetree/base/serial-number",

@@ -61,7 +61,7 @@ pub use durable::{
 };
 pub use events::{EventLevel, NodeEvent};
 pub(crate) use fleet::{Assignment, AssignmentStatus, SiteSettings};
-pub use fleet::{Fleet, FleetInvite, SessionHandover, SettingsState, WaitingBoard};
+pub use fleet::{Fleet, FleetInvite, RenameSite, SessionHandover, SettingsState, SiteRenamed, WaitingBoard};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
     InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,

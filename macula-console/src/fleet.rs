@@ -27,7 +27,11 @@ pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
 
 pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document<api::SiteSettings> {
     let api::Fleet { text, version, .. } = request.shared.rollout.fleet();
-    let values = FleetFile::parse("the applied file", &text).map_err(Failure::invalid)?.values_for(&name);
+    let file = FleetFile::parse("the applied file", &text).map_err(Failure::invalid)?;
+    let mesh = request.node.operator().mesh();
+    let names = mesh.boards_named(&name).first().map(|board| mesh.site_names(board));
+    let values =
+        file.values_for_names(&names.filter(|names| !names.is_empty()).unwrap_or_else(|| vec![name]));
     json(api::SiteSettings {
         version,
         settings: values.settings,
@@ -162,6 +166,21 @@ fn marked_board(node: &Node, name: &str) -> Result<(NodeId, String), Failure> {
     let mut replaced = node.operator().mesh().replaced_boards().into_iter();
     let found = replaced.find(|(_, scope)| scope.eq_ignore_ascii_case(name));
     found.ok_or_else(|| Failure::not_found(format!("the site `{name}` is not marked for replacement")))
+}
+
+pub(crate) async fn rename(
+    request: Request,
+    Path(site): Path<String>,
+    Body(api::RenameSite { name }): Body<api::RenameSite>,
+) -> Document<api::SiteRenamed> {
+    let renaming = request.node.operator().mesh().rename_site(&site, &name).await?;
+    let members = request.node.members();
+    json(api::SiteRenamed {
+        name,
+        nodes: renaming.nodes.iter().map(NodeId::to_string).collect(),
+        is_waiting: renaming.is_waiting,
+        is_online: renaming.nodes.iter().all(|id| members.iter().any(|member| member.id() == *id)),
+    })
 }
 
 async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDecision) -> Document<()> {

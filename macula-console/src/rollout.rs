@@ -193,9 +193,9 @@ impl Rollout {
             desired.save_reports();
         }
         for (id, step) in steps {
-            let scope = scope_of(node, &id).filter(|_| step == Step::Assign);
-            let body = scope.and_then(|scope| {
-                serde_json::to_vec(&assignment(&desired.fleet, &desired.file, &scope)).ok()
+            let site = desired.sites.sites.get(&id).filter(|_| step == Step::Assign);
+            let body = site.and_then(|site| {
+                serde_json::to_vec(&assignment(&desired.fleet, &desired.file, &site.names)).ok()
             });
             tokio::spawn(boxed(self.clone().request_site(node.clone(), id, body)));
         }
@@ -293,8 +293,10 @@ impl DesiredState {
         let mut sites = Vec::new();
         self.sites.sites.retain(|id, site| {
             let Some(scope) = scope_of(node, id) else { return false };
-            if !site.is_planned {
-                site.plan(assignment(&self.fleet, &self.file, &scope).digest());
+            let names = node.operator().mesh().site_names(id);
+            if !site.is_planned || site.names != names {
+                site.plan(assignment(&self.fleet, &self.file, &names).digest());
+                site.names = names;
             }
             site.set_instance(instances.get(id).copied());
             sites.push((scope, *id));
@@ -320,8 +322,8 @@ fn scope_of(node: &Node, id: &NodeId) -> Option<String> {
     node.operator().mesh().scope_of(id).filter(|_| *id != node.node_id())
 }
 
-fn assignment(fleet: &Fleet, file: &FleetFile, scope: &str) -> Assignment {
-    let values = file.values_for(scope);
+fn assignment(fleet: &Fleet, file: &FleetFile, names: &[String]) -> Assignment {
+    let values = file.values_for_names(names);
     Assignment {
         version: fleet.version,
         attempt: fleet.attempt,

@@ -150,6 +150,7 @@ fn members_routes() -> Vec<Route> {
             "Connects to a site's TCP service. Only available on the Unix socket.",
         ),
         get("/v1/sites/{site}/devices", VIEWER, sites::devices, "Asks a site for its clients' activity."),
+        post("/v1/sites/{site}/rename", OPERATOR, fleet::rename, "Renames a site or a waiting board."),
         post("/v1/sites/{site}/retire", OPERATOR, sites::retire, "Retires a site, given by name or id."),
         get("/v1/names", VIEWER, members::names, "Returns the members' names by id."),
         get(

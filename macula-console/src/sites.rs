@@ -192,6 +192,8 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         lost_messages: report.map(|report| report.lost_messages),
         reported_ms: report.map(|report| report.at_ms).filter(|_| !is_self),
         scope: site.scope,
+        former_scopes: node.operator().mesh().site_names(&site.id).into_iter().skip(1).collect(),
+        has_default_name: node.operator().mesh().has_default_name(&site.id),
         last_message_ms: report.and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?)),
         settings: None,
         settings_problem: None,

@@ -69,6 +69,8 @@ pub mod name {
     pub const GATEWAY: &str = "gateway";
     /// The node's scope.
     pub const SCOPE: &str = "scope";
+    /// The name of the node's site, and the names of a server's sites.
+    pub const NAME: &str = "name";
     /// The system clock.
     pub const CLOCK: &str = "clock";
     /// The consequences of a restore from a backup.

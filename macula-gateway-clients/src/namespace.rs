@@ -50,7 +50,9 @@ impl Namespace {
     /// Returns the queue group of a shared subscription, which no other scope has.
     pub fn mesh_group(&self, local: &Group) -> Group {
         let Some(scope) = &self.0 else { return local.clone() };
-        let digest = hash(&[scope.prefix().as_str().as_bytes(), &[0], local.as_str().as_bytes()]);
+        // Publishers keep their backlogs by the group's name, so it must survive a renaming.
+        let first_prefix = scope.reserved_prefixes().last().unwrap_or_else(|| scope.prefix());
+        let digest = hash(&[first_prefix.as_str().as_bytes(), &[0], local.as_str().as_bytes()]);
         format!("shared.{digest:016x}").parse().expect("the name is valid")
     }
 

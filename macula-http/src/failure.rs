@@ -441,7 +441,10 @@ fn mesh(error: &MeshError) -> CodeAndHint {
                 "a node that holds the authority's key must be running, and its UDP port must be reachable from here",
             ),
         ),
-        E::NoSite(_) => (ErrorCode::NotFound, Some("`macula_ctl sites` lists names and ids")),
+        E::NotRenamed(_) => (ErrorCode::Conflict, None),
+        E::NoSite(_) | E::UnknownSite(_) => {
+            (ErrorCode::NotFound, Some("`macula_ctl sites` lists names and ids"))
+        }
         E::NotAdoptable { .. } => {
             (ErrorCode::Conflict, Some("`macula_ctl sites --problems` lists the clones"))
         }

@@ -46,6 +46,8 @@ pub struct Scope {
     store_realm: Realm,
     prefix: Name,
     former_prefix: Option<Name>,
+    /// The prefixes of the scope's earlier certified names, from the latest to the first.
+    reserved_prefixes: Vec<Name>,
     /// Matches all mesh names of the scope.
     whole: Pattern,
     rules: ScopeRules,
@@ -73,6 +75,7 @@ impl Scope {
             whole: format!("{prefix}.#").parse()?,
             prefix: prefix.parse().map_err(|_| PatternError::Length(prefix.len()))?,
             former_prefix: None,
+            reserved_prefixes: Vec::new(),
             rules,
             members: RwLock::default(),
             met: AssertUnwindSafe::default(),
@@ -84,6 +87,31 @@ impl Scope {
     #[must_use]
     pub fn with_former_prefix(self, former_prefix: Option<Name>) -> Self {
         Self { former_prefix, ..self }
+    }
+
+    /// Sets the earlier names that remain reserved for the scope, from the latest to the first. The boundary applies to their
+    /// topics too.
+    #[must_use]
+    pub fn with_reserved_names(self, names: &[&str]) -> Self {
+        let reserved_prefixes = names.iter().filter_map(|name| self.prefix_for(name)).collect();
+        Self { reserved_prefixes, ..self }
+    }
+
+    /// Returns the prefix that the scope had before it was last renamed.
+    pub const fn former_prefix(&self) -> Option<&Name> {
+        self.former_prefix.as_ref()
+    }
+
+    /// Returns the prefixes of the [reserved names](Self::with_reserved_names).
+    pub fn reserved_prefixes(&self) -> &[Name] {
+        &self.reserved_prefixes
+    }
+
+    /// Returns the prefix that the scope would have under another name.
+    pub fn prefix_for(&self, name: &str) -> Option<Name> {
+        let mut prefix = self.prefix.as_str().trim_end_matches(|it| it != '.').to_owned();
+        push_level(name, &mut prefix);
+        prefix.parse().ok()
     }
 
     /// Returns the scope's name, such as `van`.
@@ -191,10 +219,14 @@ impl Scope {
 
     /// Like [`local_name`](Self::local_name), for a name that may have been stored before the scope was renamed.
     pub fn local_stored_name<'a>(&self, mesh: &'a str) -> Option<&'a str> {
-        self.local_name(mesh).or_else(|| {
+        self.local_name(mesh).or_else(|| self.local_reserved_name(mesh)).or_else(|| {
             let local = mesh.strip_prefix(self.former_prefix.as_ref()?.as_str())?.strip_prefix('.');
             local.filter(|_| !matches_any(&self.rules.shared, mesh))
         })
+    }
+
+    fn local_reserved_name<'a>(&self, mesh: &'a str) -> Option<&'a str> {
+        self.reserved_prefixes.iter().find_map(|prefix| mesh.strip_prefix(prefix.as_str())?.strip_prefix('.'))
     }
 
     /// Returns whether a mesh name, or every name of a pattern, belongs to the scope.
@@ -244,8 +276,11 @@ impl Scope {
     }
 
     fn may_cross(&self, realm: &Realm, topic: &Name, rules: &[Pattern]) -> bool {
-        !self.contains(realm, topic.as_str())
-            || self.local_name(topic.as_str()).is_some_and(|local| matches_any(rules, local))
+        if self.contains(realm, topic.as_str()) {
+            return self.local_name(topic.as_str()).is_some_and(|local| matches_any(rules, local));
+        }
+        self.local_reserved_name(topic.as_str())
+            .is_none_or(|local| *realm != self.realm || matches_any(rules, local))
     }
 }
 
@@ -301,6 +336,19 @@ mod tests {
             assert_eq!(scope.may_enter(&Realm::default(), &topic), may_enter, "{topic}");
             assert!(scope.may_leave(&"other".parse().unwrap(), &topic));
         }
+    }
+
+    #[test]
+    fn a_reserved_name_opens_no_way_across_the_boundary() {
+        let scope = van("*.state", "*.set", "fleet.#").with_reserved_names(&["bus", "pi"]);
+        let crossing = |topic: &str| {
+            let topic = topic.parse().unwrap();
+            (scope.may_leave(scope.realm(), &topic), scope.may_enter(scope.realm(), &topic))
+        };
+        assert_eq!(crossing("sites.pi.lamp.state"), (true, false));
+        assert_eq!(crossing("sites.bus.lamp.set"), (false, true));
+        assert_eq!(crossing("sites.pi2.lamp"), (true, true));
+        assert_eq!(scope.local_stored_name("sites.pi.lamp.set"), Some("lamp.set"));
     }
 
     proptest! {

@@ -95,9 +95,9 @@ pub use series::SeriesLink;
 pub use series::SeriesLink as Series;
 pub use service::{Durable, Environment};
 pub use spans::{Span, SpanSet, SpanTracker};
-pub use store::LossJournal;
 #[cfg(feature = "testing")]
 pub use store::MemoryDisk;
+pub use store::{LossJournal, RenamedSite};
 pub use subscription::{Delivery, DurableSubscription, Gap};
 pub use timeline::{ClockTrust, WallClock};
 pub use unrouted::{JoinView, TableSources};

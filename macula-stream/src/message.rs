@@ -12,6 +12,9 @@ use crate::expiry;
 /// The first byte of an encoded message that has a time.
 const TIME_KEY: u8 = 8 << 3;
 
+/// The byte that follows the time, or else begins the message.
+const TOPIC_KEY: u8 = (1 << 3) | 2;
+
 /// A message being published by this node.
 #[derive(Clone, Copy, Debug)]
 pub struct Outgoing<'a> {
@@ -96,6 +99,26 @@ pub(crate) fn reduce_lifetime(encoded: &mut Bytes, waited: Duration) {
 /// Returns the time of an encoded message, if it has one.
 pub(crate) fn time_of(encoded: &[u8]) -> Option<PublicationTime> {
     PublicationTime::from_wire(prost::encoding::decode_varint(&mut encoded.strip_prefix(&[TIME_KEY])?).ok()?)
+}
+
+/// Returns the topic of an encoded message, which is faster than decoding it.
+pub(crate) fn topic_of(encoded: &[u8]) -> Option<&str> {
+    str::from_utf8(split_topic(split_time(encoded).1)?.0).ok()
+}
+
+/// Replaces the topic of an encoded message.
+pub(crate) fn with_topic(encoded: &[u8], topic: &Name) -> Option<Bytes> {
+    let (time, rest) = split_time(encoded);
+    let mut start = [time, &[TOPIC_KEY]].concat();
+    prost::encoding::encode_varint(topic.as_str().len() as u64, &mut start);
+    Some([&start[..], topic.as_str().as_bytes(), split_topic(rest)?.1].concat().into())
+}
+
+/// Returns the topic and the remaining fields of an encoded message without a time.
+fn split_topic(encoded: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = encoded.strip_prefix(&[TOPIC_KEY])?;
+    let length = prost::encoding::decode_varint(&mut rest).ok()?;
+    rest.split_at_checked(length.try_into().ok()?)
 }
 
 /// Splits an encoded message after its time. The first part is empty if it has none.

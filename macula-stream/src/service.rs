@@ -27,7 +27,9 @@ use crate::forward::{self, MarkTimeouts, SessionError};
 use crate::groups::GroupBacklogs;
 use crate::interest::{Announcement, Gossip, Matcher, Reach, Table, adoption_versions, find_subscription};
 use crate::series::SeriesTracker;
-use crate::store::{Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, Store};
+use crate::store::{
+    Destination, Directory, Disk, Ledger, LossJournal, MemoryDisk, ReaderId, RenamedSite, Store,
+};
 use crate::unrouted::{JoinView, TableSources, Unrouted};
 use crate::visibility::Visibility;
 use crate::{
@@ -139,6 +141,7 @@ impl<T: Transport> Durable<T> {
         let limits = if is_volatile { config.limits.in_memory() } else { config.limits };
         let metrics = DurableMetrics::default();
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
+        store.ledger().follow_prefix(transport.local().id, config.scope.as_deref());
         store.ledger().visibility = config.visibility.clone();
         let table = Table::load(&store.ledger());
         let group_backlogs = GroupBacklogs::load(&store.ledger());
@@ -260,6 +263,16 @@ impl<T: Transport> Durable<T> {
         }
         drop(ledger);
         self.shared.store.wake_writer();
+    }
+
+    /// Sets the sites that have been renamed. Their stored messages get the current names, and their own subscriptions match
+    /// those names even while the sites are offline.
+    pub fn set_renamed_sites(&self, sites: Vec<RenamedSite>) {
+        let mut ledger = self.shared.store.ledger();
+        if ledger.renames.sites() != sites {
+            Arc::make_mut(&mut ledger.renames).set_sites(sites);
+            self.shared.matcher.rebuild(&ledger, &self.shared.realms);
+        }
     }
 
     /// Adapts the stored subscriptions to the node's [scope](DurableConfig::scope), which may have changed since its last

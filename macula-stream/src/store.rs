@@ -34,6 +34,7 @@ mod memory;
 mod read;
 mod record;
 mod recover;
+mod renames;
 mod repeats;
 mod rescue;
 mod shares;
@@ -65,6 +66,8 @@ pub(crate) use self::read::Position;
 pub(crate) use self::record::{
     Barrier, Claims, Destination, Entry, Offset, Origin, Reader, ReaderId, Successor, Tally, node_key,
 };
+pub use self::renames::RenamedSite;
+pub(crate) use self::renames::Renames;
 pub(crate) use self::space::Refusal;
 pub(crate) use self::state::{PROMPT, RUNS_MAX};
 use crate::config::Limits;

@@ -16,6 +16,7 @@ mod metrics;
 mod operations;
 mod passphrase;
 mod refused;
+mod renaming;
 mod renewal;
 mod revocation;
 mod rotation;
@@ -338,6 +339,7 @@ impl CertificateManager {
             return IDLE_INTERVAL;
         }
         self.persist_state(saved).await;
+        self.adopt_renaming().await;
         if self.catch_up(catch_up).await {
             plan.succeeded();
         }
@@ -525,10 +527,12 @@ impl CertificateManager {
     fn check_scope(&self, renewed: &Enrolled) -> Result<(), String> {
         let offered = renewed.own.chain().first().and_then(Claims::of).unwrap_or_default();
         match certified_scope(&self.claims().roles) {
-            Some(scope) if certified_scope(&offered.roles) != Some(scope) => Err(format!(
-                "it is not for the scope `{scope}`, because a copy of this node has used another ticket. Stop any copy, and \
+            Some(scope) if !crate::policy::site_names(&offered.roles).any(|name| name == scope) => {
+                Err(format!(
+                    "it is not for the scope `{scope}`, because a copy of this node has used another ticket. Stop any copy, and \
                  run `macula_ctl mesh join` here with a new ticket"
-            )),
+                ))
+            }
             _ => Ok(()),
         }
     }

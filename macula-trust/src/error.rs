@@ -178,6 +178,20 @@ pub enum MeshError {
         /// The obstacle.
         reason: &'static str,
     },
+
+    // Caller errors in renaming a site.
+    /// The name is not valid for a site.
+    #[error(
+        "`{}` is not a valid name for a site: use 1 to 32 letters, digits, `_` and `-`, and neither `node` nor `localhost`",
+        .0.escape_debug()
+    )]
+    SiteName(String),
+    /// Neither a site nor a waiting board has this name.
+    #[error("no site or waiting board has the name `{}`", .0.escape_debug())]
+    UnknownSite(String),
+    /// The site cannot get the name at the moment. Contains the reason.
+    #[error("cannot rename the site: {0}")]
+    NotRenamed(String),
 }
 
 impl MeshError {

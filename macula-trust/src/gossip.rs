@@ -282,6 +282,17 @@ impl TrustStore {
         self.shared.table.read().scope_of(id).map(String::from)
     }
 
+    /// Returns the [names](crate::policy::site_names) in a node's newest known certificate, even if that is revoked.
+    pub fn site_names(&self, id: &NodeId) -> Vec<String> {
+        let claims = self.shared.table.read().claims_of(id).unwrap_or_default();
+        crate::policy::site_names(&claims.roles).map(String::from).collect()
+    }
+
+    /// Returns the nodes of the renamed sites with their claims, unless they are retired.
+    pub fn renamed(&self) -> Vec<(NodeId, Arc<Claims>)> {
+        self.shared.table.read().renamed()
+    }
+
     /// Returns whether a node's certificate says that it holds the authority's key.
     pub fn is_key_holder(&self, id: &NodeId) -> bool {
         matches!(self.status(id), NodeStatus::Member(claims) if holds_key(&claims))

@@ -23,6 +23,7 @@ mod reserved;
 mod rights;
 mod rule_set;
 mod service;
+mod site_roles;
 mod source;
 mod template;
 
@@ -48,6 +49,8 @@ pub use self::gate::NodeGate;
 pub use self::loader::{PolicyError, PolicyErrors, PolicyLoader};
 pub use self::principal::{Principal, PrincipalError};
 pub use self::rights::{ADMIN_KEY, AdminLevel, Request, Right};
+pub(crate) use self::site_roles::with_site_names;
+pub use self::site_roles::{is_default_host_name, is_renamed, reported_name, site_names};
 pub use self::source::{PolicySource, SourceStatus};
 pub use self::template::{SCOPE_ROLE_PREFIX, certified_scope};
 
@@ -173,6 +176,19 @@ impl Policy {
         let has_rule =
             |grant: &Grant| effects.iter().any(|it| !grant.rules_for(Right::Durable, *it).is_empty());
         self.grants.iter().any(has_rule)
+    }
+
+    /// Returns whether a rule spells out a site's topics, which start with `prefix`, or its services.
+    pub fn mentions_site(&self, prefix: &str) -> bool {
+        let name = prefix.rsplit('.').next().unwrap_or(prefix);
+        let is_under = |template: &Template, start: &str| {
+            template.rule.pattern.strip_prefix(start).is_some_and(|rest| rest.starts_with('.'))
+        };
+        self.grants.iter().any(|grant| {
+            let services = [Effect::Allow, Effect::Deny].map(|it| grant.rules_for(Right::Connect, it));
+            grant.templates().any(|it| is_under(it, prefix))
+                || services.into_iter().flatten().any(|it| is_under(it, name))
+        })
     }
 
     /// Returns the nodes and users that have a section.
@@ -349,8 +365,12 @@ impl Policy {
     ) -> impl Iterator<Item = Resolved<'s>> {
         let granted = self.granted(principal, roles).filter(move |grant| grant.is_for(realm));
         granted.flat_map(move |grant| {
-            grant.rules_for(right, effect).iter().filter_map(move |template| {
-                Some(Resolved { grant, template, rule: template.resolve(principal, roles, effect)? })
+            grant.rules_for(right, effect).iter().flat_map(move |template| {
+                // `{scope}` stands for each name of a renamed site.
+                let count = if template.has_placeholder && template.uses_scope() { usize::MAX } else { 1 };
+                site_names(roles).map(Some).chain([None]).take(count).filter_map(move |scope| {
+                    Some(Resolved { grant, template, rule: template.resolve(principal, scope, effect)? })
+                })
             })
         })
     }

@@ -6,6 +6,7 @@
 
 mod handle;
 mod offline;
+mod rename;
 
 pub use macula_proto::UnixMillis;
 pub use macula_transport::{Claims, ClaimsError, subject_name, version_one_key};
@@ -16,3 +17,4 @@ pub use macula_trust::{
 
 pub use handle::{CertificateInfo, CertifiedNode, Mesh, MeshInfo};
 pub use offline::{create, holds_key_in, import};
+pub use rename::Renaming;

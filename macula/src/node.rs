@@ -12,6 +12,7 @@ pub(crate) mod naming;
 mod options;
 mod plugins;
 mod reconfigure;
+pub(crate) mod renaming;
 mod restart;
 mod router;
 mod shutdown;
@@ -206,6 +207,7 @@ impl Node {
         node.offer_services();
         node.resume_trial();
         node.enrol_in_background();
+        node.follow_renaming();
         node.start_reporting();
         node.start_monitoring();
         node

@@ -25,7 +25,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 impl crate::Operator<'_> {
     /// Returns whether this node has received the retained values that the servers hold for its scope, since it started.
     pub fn has_scope_values(self) -> bool {
-        self.node.inner.groups.state.has_scope_values()
+        let inner = &self.node.inner;
+        inner.groups.state.has_scope_values()
+            && !inner.core.scope.as_ref().is_some_and(|it| it.is_migrating())
     }
 }
 

@@ -133,3 +133,26 @@ pub struct SessionHandover {
     /// The part of `missing_messages` whose topics do not leave the site.
     pub private_messages: u64,
 }
+
+/// Body of `POST /v1/sites/{site}/rename`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RenameSite {
+    /// The new name.
+    pub name: String,
+}
+
+/// Response to `POST /v1/sites/{site}/rename`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SiteRenamed {
+    /// The new name.
+    pub name: String,
+    /// The ids of the nodes that have it.
+    pub nodes: Vec<String>,
+    /// Whether that is a board which has yet to enrol.
+    pub is_waiting: bool,
+    /// Whether all the nodes are online, and so take the name at once.
+    pub is_online: bool,
+}

@@ -64,6 +64,12 @@ pub struct Site {
     pub session_messages: Option<u64>,
     /// The scope in the site's certificate, by which it is shown and selected.
     pub scope: Option<String>,
+    /// The scopes that the site had before it was renamed, starting with the latest.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_scopes: Vec<String>,
+    /// Whether the scope is the default host name of an image, such as `raspberrypi`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_name: bool,
     /// Whether the site's part of the fleet file is in force. Absent unless this node has one or has lost it.
     pub settings: Option<super::SettingsState>,
     /// The reason why the site has refused or rolled back its part, or cannot get it.

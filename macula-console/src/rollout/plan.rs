@@ -26,6 +26,8 @@ pub(super) struct SiteProgress {
     wanted: String,
     /// Whether `wanted` is from the current file.
     pub(super) is_planned: bool,
+    /// The names by which the file has selected the site for `wanted`.
+    pub(super) names: Vec<String>,
     /// The site's last answer, or the state that an unanswered assignment may have caused.
     pub(super) reported: AssignmentStatus,
     /// The reason why the site has rejected the last request.

@@ -29,6 +29,16 @@ pub(crate) enum SitesCommand {
         #[command(flatten)]
         filter: SiteFilter,
     },
+    /// Rename a site, even while it is offline
+    ///
+    /// The site keeps its key, settings, users, retained values, waiting messages and history, and restarts once when it
+    /// learns the name. Its old name stays reserved for it. Needs the authority's key.
+    Rename {
+        /// The site's name, or the name or id of a board in `fleet waiting`
+        old: String,
+        /// The new name: up to 32 letters, digits, `_` and `-`
+        new: String,
+    },
     /// Retire a site, even one that is long gone
     ///
     /// Revokes its certificate, removes it from the list, ends its MQTT sessions, and deletes its durable subscriptions

@@ -3,6 +3,7 @@
 mod complete;
 mod export;
 mod filter;
+mod rename;
 mod run;
 mod ssh;
 mod status;
@@ -38,6 +39,7 @@ pub(crate) async fn sites(client: &Client, args: SitesArgs) -> Result<(), CliErr
         Some(SitesCommand::List { cached, filter }) => list(client, &filter, cached || args.cached).await,
         Some(SitesCommand::Run(args)) => run::run(client, &args).await,
         Some(SitesCommand::Export(args)) => export::export(client, &args).await,
+        Some(SitesCommand::Rename { old, new }) => rename::rename(client, &old, new).await,
         Some(SitesCommand::Retire { name, yes }) => retire(client, &name, yes).await,
         None => list(client, &args.filter, args.cached).await,
     }
@@ -86,6 +88,7 @@ fn notes(sites: &[Site]) -> Vec<String> {
     });
     let mut notes: Vec<_> = [summary].into_iter().chain(unanswered).collect();
     notes.extend(settings_problems(sites));
+    notes.extend(sites.iter().filter_map(rename::advice).take(NAMED_MAX));
     for (site, clone) in
         sites.iter().flat_map(|site| site.clones.iter().map(move |it| (site, it))).take(NAMED_MAX)
     {

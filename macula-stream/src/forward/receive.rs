@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_proto::{Access, Action, Frame, FrameKind, NodeId, Realm, report, wire};
+use macula_proto::patterns::matches;
+use macula_proto::{Access, Action, Frame, FrameKind, Name, NodeId, Realm, report, wire};
 use macula_pubsub::Trie;
 use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
@@ -445,6 +446,12 @@ impl<'a> Receiver<'a> {
         }
     }
 
+    /// Returns whether the patterns match a topic under another name of its site.
+    fn matches_alias(&self, topic: &Name) -> bool {
+        let aliases = self.shared.store.ledger().renames.aliases(topic.as_str());
+        self.patterns.lock().0.iter().any(|pattern| aliases.iter().any(|alias| matches(pattern, alias)))
+    }
+
     fn check(&self, entry: &wire::DurableEntry) -> Checked {
         let Shared { gate, metrics, .. } = self.shared;
         if entry.message.is_empty() {
@@ -464,7 +471,7 @@ impl<'a> Receiver<'a> {
         if gate.admit(access).is_err() {
             return Checked::Rejected;
         }
-        if !is_matched {
+        if !is_matched && !self.matches_alias(&content.topic) {
             return Checked::Unclaimed;
         }
         let is_readable = self.rights.lock().allows(self.shared, &content.topic);

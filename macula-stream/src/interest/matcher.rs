@@ -15,7 +15,7 @@ use crate::access::{Scope, Subscriber};
 use crate::boundary::Boundary;
 use crate::names::backlog_name;
 use crate::series::SERIES_MAX;
-use crate::store::{Ledger, Reader, ReaderId};
+use crate::store::{Ledger, Reader, ReaderId, Renames};
 use crate::{Outgoing, SeriesLink};
 
 /// Number of slots in the negative cache of unmatched topics.
@@ -78,7 +78,7 @@ impl Matcher {
     /// Rebuilds the pattern index from the ledger's readers.
     pub(crate) fn rebuild(&self, ledger: &Ledger, realms: &BTreeSet<Realm>) {
         let mut tries = Tries::new();
-        let has_groups = index(&mut tries, ledger.readers(), realms);
+        let has_groups = index(&mut tries, ledger.readers(), realms, &ledger.renames);
         let is_empty = tries.is_empty();
         *self.tries.write() = tries;
         self.has_groups.store(has_groups, Release);
@@ -91,7 +91,7 @@ impl Matcher {
         let mut tries = self.tries.write();
         let readers = added.iter().filter_map(|id| Some((*id, ledger.reader(*id)?)));
         self.has_other_proxies.fetch_or(readers.clone().any(|(_, reader)| is_other_proxy(reader)), Release);
-        self.has_groups.fetch_or(index(&mut tries, readers, realms), Release);
+        self.has_groups.fetch_or(index(&mut tries, readers, realms, &ledger.renames), Release);
         self.changed(tries.is_empty());
     }
 
@@ -222,6 +222,7 @@ fn index<'a>(
     tries: &mut Tries,
     readers: impl Iterator<Item = (ReaderId, &'a Reader)>,
     realms: &BTreeSet<Realm>,
+    renames: &Renames,
 ) -> bool {
     let mut has_groups = false;
     for (id, Reader { destination, .. }) in readers {
@@ -242,20 +243,23 @@ fn index<'a>(
         let internal: BTreeSet<&String> = definition.internal_patterns.iter().collect();
         for (pattern, group) in plain.chain(groups) {
             let is_internal = internal.contains(pattern);
-            let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
-            let target = Target {
-                owner: destination.remote_owner(),
-                pattern: pattern.clone(),
-                filter: filter.clone(),
-                is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
-                is_proxy,
-                series_id: (is_proxy && !pattern.is_exact()).then(|| SeriesLink::id_of(pattern.as_str())),
-                is_internal,
-                user: destination.user.clone(),
-                permit: Permit::default(),
-            };
-            has_groups |= group.is_some();
-            tries.entry(realm.clone()).or_default().insert(&pattern, (id, group), target);
+            let further = renames.further_patterns(destination, pattern, is_internal);
+            for pattern in further.iter().chain([pattern]) {
+                let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
+                let target = Target {
+                    owner: destination.remote_owner(),
+                    pattern: pattern.clone(),
+                    filter: filter.clone(),
+                    is_acknowledged_only: is_proxy || definition.is_acknowledged_only,
+                    is_proxy,
+                    series_id: (is_proxy && !pattern.is_exact()).then(|| SeriesLink::id_of(pattern.as_str())),
+                    is_internal,
+                    user: destination.user.clone(),
+                    permit: Permit::default(),
+                };
+                has_groups |= group.is_some();
+                tries.entry(realm.clone()).or_default().insert(&pattern, (id, group.clone()), target);
+            }
         }
     }
     has_groups

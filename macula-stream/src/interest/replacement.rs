@@ -142,6 +142,12 @@ impl Shared {
                 texts.extend_from_slice(&destination.definition.patterns);
             }
         }
+        for text in &mut texts {
+            // The predecessor may have failed before it took the site's new name.
+            if let Some(current) = ledger.renames.aliases(text).into_iter().next() {
+                *text = current;
+            }
+        }
         drop(ledger);
         let mut wanted = Vec::new();
         for text in texts {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, UnixMillis};
+use macula_pubsub::Scope;
 
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
@@ -17,6 +18,7 @@ use super::record::{
     MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
     Tally,
 };
+use super::renames::Renames;
 use super::repeats::SyncedQueues;
 use super::space::{Refusal, Space};
 use crate::config::Limits;
@@ -45,6 +47,8 @@ pub(crate) const TIMELINE_KEY: u64 = u64::from_be_bytes(*b"timeline");
 pub(crate) const COMPARED_KEY: u64 = u64::from_be_bytes(*b"compared");
 /// The metadata key of the nodes that have [caught up](crate::unrouted) with a new node's messages.
 pub(crate) const CAUGHT_UP_KEY: u64 = u64::from_be_bytes(*b"caughtup");
+/// The metadata key of the [prefixes](super::renames) that the node's scope has had.
+const PREFIXES_KEY: u64 = u64::from_be_bytes(*b"prefixes");
 
 pub(crate) struct Ledger {
     pub(super) state: State,
@@ -60,6 +64,7 @@ pub(crate) struct Ledger {
     pub(super) disk_bytes: u64,
     pub(super) space: Space,
     pub(crate) losses: Losses,
+    pub(crate) renames: Arc<Renames>,
     /// Minimum size at which to roll over to a new segment, or `None` to roll over before the next record.
     pub(super) segment_bytes_min: Option<u64>,
     /// Local readers whose [final](super::record::Progress::is_delivered_final) ordinal must be logged before the next entry.
@@ -111,6 +116,7 @@ impl Ledger {
             last_unheld: state.last_index,
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
             space: Space::default(),
+            renames: Arc::default(),
             losses: Losses::load(state.metadata.get(&LOSSES_KEY).map_or(&[], Vec::as_slice)),
             segment_bytes_min: can_append.then_some(0),
             unlogged_finals,
@@ -221,6 +227,17 @@ impl Ledger {
         self.state.metadata.get(&key).map_or(&[], Vec::as_slice)
     }
 
+    /// Records a change of the scope's prefix. Must precede the first entry of a run.
+    pub(crate) fn follow_prefix(&mut self, me: NodeId, scope: Option<&Scope>) {
+        let renames = Renames::load(me, scope, self.metadata_at(PREFIXES_KEY), self.state.last_index);
+        let encoded = renames.encode();
+        if encoded != self.metadata_at(PREFIXES_KEY) {
+            self.set_metadata(PREFIXES_KEY, encoded);
+            self.request_sync();
+        }
+        self.renames = Arc::new(renames);
+    }
+
     pub(crate) const fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -237,7 +254,9 @@ impl Ledger {
         self.state
             .metadata
             .iter()
-            .filter(|(key, _)| ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY, CAUGHT_UP_KEY].contains(key))
+            .filter(|(key, _)| {
+                ![LOSSES_KEY, TIMELINE_KEY, COMPARED_KEY, CAUGHT_UP_KEY, PREFIXES_KEY].contains(key)
+            })
             .map(|(_, value)| value.as_slice())
     }
 

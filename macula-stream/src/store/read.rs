@@ -39,8 +39,25 @@ impl Position {
 
 impl Store {
     /// Reads the next entries, exceeding `bytes_max` by at most one entry. The result is empty if the reader
-    /// has caught up. Cancel-safe.
+    /// has caught up. Topics have the [current names](super::renames) of their sites. Cancel-safe.
     pub(crate) async fn read(
+        self: &Arc<Self>,
+        position: &mut Position,
+        bytes_max: usize,
+    ) -> Result<Vec<Arc<Entry>>, DurableError> {
+        let mut entries = self.read_stored(position, bytes_max).await?;
+        let ledger = self.ledger();
+        if let Some(reader) = ledger.reader(position.reader).filter(|_| !ledger.renames.is_empty()) {
+            for entry in &mut entries {
+                if let Some(converted) = ledger.renames.convert(&reader.destination, entry) {
+                    *entry = Arc::new(converted);
+                }
+            }
+        }
+        Ok(entries)
+    }
+
+    async fn read_stored(
         self: &Arc<Self>,
         position: &mut Position,
         bytes_max: usize,

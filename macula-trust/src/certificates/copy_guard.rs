@@ -23,6 +23,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const STARTING: u8 = 1;
 const MAY_BE_COPY: u8 = 2;
+/// Set by the releases whose stored messages follow a new name.
+const FOLLOWS_NAME: u8 = 0x80;
 
 /// A node's knowledge of whether another machine has its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +94,14 @@ impl CopyGuard {
 impl Circumstances {
     pub(super) fn encode(self) -> Bytes {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
-        Bytes::copy_from_slice(&[flag(self.is_starting, STARTING) | flag(self.may_be_copy, MAY_BE_COPY)])
+        Bytes::copy_from_slice(&[flag(self.is_starting, STARTING)
+            | flag(self.may_be_copy, MAY_BE_COPY)
+            | FOLLOWS_NAME])
+    }
+
+    /// Returns whether the sender of a request keeps its messages if it gets another name than it asks for.
+    pub(super) fn follows_name(payload: &[u8]) -> bool {
+        payload.first().is_some_and(|flags| flags & FOLLOWS_NAME != 0)
     }
 
     /// Returns `None` for the request of a release before 0.4.0.

@@ -7,7 +7,7 @@ use super::copy_guard::Circumstances;
 use super::invite::FleetTerms;
 use super::refused::Refused;
 use super::site_names::Decisions;
-use crate::policy::{SCOPE_ROLE_PREFIX, certified_scope};
+use crate::policy::{SCOPE_ROLE_PREFIX, certified_scope, is_renamed, with_site_names};
 
 /// Maximum number of recorded tickets. At the limit, tickets that are no longer valid are evicted.
 const INVITATIONS_MAX: usize = 256;
@@ -187,10 +187,15 @@ impl Invitations {
     ) -> Result<Claims, Refused> {
         let Enrollee { node, name, claims, namesakes, .. } = enrollee;
         let invitation = &mut self.tickets[index];
-        let granted = invitation.claims_for(&name);
+        let mut granted = invitation.claims_for(&name);
+        if self.decisions.name_for(node).is_some() {
+            granted.roles = with_site_names(&granted.roles, &[&name]);
+        }
         match (invitation.use_by(node), claims) {
             // Two boards from an image that had a key.
             (Some(used), _) if used.name != name => return Err(Refused::SharedKey),
+            // The board has failed before it could save its first certificate.
+            (Some(_), Some(current)) if is_renamed(&current.roles) => return Ok(current),
             // The ticket is in a configuration that all sites share, so it never changes a member.
             (_, Some(current)) if current != granted => return Err(Refused::Superseded),
             (Some(_), _) | (_, Some(_)) => {}

@@ -20,20 +20,17 @@ use super::files::MeshFiles;
 use super::invitation_store::InvitationStore;
 use super::invitations::{Enrollee, Invitations};
 use super::metrics::MeshMetrics;
-use super::site_names::{WaitingBoard, note_request};
+use super::site_names::{NAME_CHARS_MAX, WaitingBoard, note_request};
 use super::{Refused, holds_key};
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::{LatestIssue, is_postdated};
 use crate::gossip::{Notice, Statement, TrustStore};
-use crate::policy::certified_scope;
+use crate::policy::{certified_scope, is_renamed, site_names, with_site_names};
 use crate::realm_keys::{IssuedKeys, KEY_TRANSITION_MS};
 use crate::{MeshError, NodeStatus};
 
 /// How far certificates are backdated, to tolerate slow clocks. Capped at the certificate's lifetime.
 const BACKDATED: Duration = Duration::from_secs(24 * 3_600);
-
-/// Maximum length of a recorded node name.
-const NAME_CHARS_MAX: usize = 32;
 
 /// Issues certificates. Cheap to clone.
 #[derive(Clone)]
@@ -156,6 +153,42 @@ impl CertificateIssuer {
         holders
     }
 
+    /// Like [`holders_of`](Self::holders_of), with the sites for which `name` is reserved because they have had it.
+    pub(super) fn owners_of(&self, invitations: &Invitations, name: &str) -> Vec<NodeId> {
+        let mut owners = self.holders_of(invitations, name);
+        for (id, claims) in self.shared.store.renamed() {
+            if site_names(&claims.roles).any(|it| it.eq_ignore_ascii_case(name)) && !owners.contains(&id) {
+                owners.push(id);
+            }
+        }
+        owners
+    }
+
+    /// Returns `false` while a restored issuer waits for the sites that its backup lacks.
+    pub(super) fn knows_members(&self) -> bool {
+        self.shared.recovery.as_ref().is_none_or(RecoveryPeriod::have_members_returned)
+    }
+
+    /// Records the date of a node's newest certificate. Blocks on disk I/O.
+    pub(super) fn record_issue(&self, id: &NodeId) {
+        self.shared.store.issued(id).into_iter().for_each(|date| self.shared.latest_issue.raise(date));
+    }
+
+    /// Gives a new or forgotten node of a renamed site all the names of that site.
+    fn follow_renaming(&self, mut claims: Claims) -> Claims {
+        let Some(scope) = certified_scope(&claims.roles) else { return claims };
+        // A board that an operator has named may be about to replace another.
+        if is_renamed(&claims.roles) && site_names(&claims.roles).count() > 1 {
+            return claims;
+        }
+        let renamed = self.shared.store.renamed();
+        let mut all = renamed.iter().map(|(_, other)| site_names(&other.roles).collect::<Vec<_>>());
+        if let Some(names) = all.find(|names| names.len() > 1 && names.contains(&scope)) {
+            claims.roles = with_site_names(&claims.roles, &names);
+        }
+        claims
+    }
+
     /// Returns the latest date of any certificate or ticket that this node has issued.
     pub(super) fn latest_date(&self) -> UnixMillis {
         self.invitations()
@@ -231,14 +264,17 @@ impl CertificateIssuer {
             None if applicant.key == id => self.renewal_claims(id, None)?,
             None => {
                 let circumstances = Circumstances::decode(request.payload());
+                let name = self.invitations().current().decisions.name_for(id).unwrap_or(&name).to_owned();
                 let redeemed = self.redeem(applicant.key, id, name.clone(), circumstances).await;
                 let at = self.shared.clock.unix();
                 let address = applicant.from.ip().to_canonical();
-                let board = WaitingBoard { id, name: name.clone(), address, at, is_name_taken: false };
+                let can_be_renamed = Circumstances::follows_name(request.payload());
+                let board = WaitingBoard { id, name, address, at, is_name_taken: false, can_be_renamed };
                 note_request(&mut self.shared.waiting.lock(), board, redeemed.as_ref().err());
                 redeemed?
             }
         };
+        let claims = self.follow_renaming(claims);
         let previous = store.issued(&id);
         let chain = self.issue_backdated(&key, &claims, backdated);
         let chain = chain.map_err(|error| Refused::Other(error.to_string()))?;
@@ -365,10 +401,10 @@ impl CertificateIssuer {
         let revoked_until = self.shared.store.revoked_until(&node);
         let is_revoked = self.shared.store.status(&node) == NodeStatus::Revoked;
         let claims = self.shared.store.renewable(&node).filter(|_| !is_revoked).map(|newest| newest.claims);
-        let knows_members = self.shared.recovery.as_ref().is_none_or(RecoveryPeriod::have_members_returned);
+        let knows_members = self.knows_members();
         let redeemed = spawn_blocking(move || {
             issuer.invitations().change(|all| {
-                let namesakes = knows_members.then(|| issuer.holders_of(all, &name));
+                let namesakes = knows_members.then(|| issuer.owners_of(all, &name));
                 let enrollee =
                     Enrollee { node, name, revoked_until, is_revoked, claims, circumstances, namesakes };
                 all.redeem(now, &ticket, enrollee)

@@ -226,7 +226,7 @@ impl CertificateManager {
         self.change_invitations(move |all| all.decisions.record(entry, decision)).await
     }
 
-    async fn change_invitations<R: Send + 'static>(
+    pub(super) async fn change_invitations<R: Send + 'static>(
         self: Arc<Self>,
         act: impl FnOnce(&mut super::invitations::Invitations) -> R + Send + 'static,
     ) -> Result<R, MeshError> {

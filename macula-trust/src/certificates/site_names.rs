@@ -11,6 +11,9 @@ use super::refused::Refused;
 /// Maximum number of waiting boards that are listed. The least recent one makes room.
 const WAITING_MAX: usize = 1_024;
 
+/// Maximum length of a recorded name.
+pub(super) const NAME_CHARS_MAX: usize = 32;
+
 /// The names that a machine has unless it was given one.
 const DEFAULT_NAMES: [&str; 2] = ["node", "localhost"];
 
@@ -28,6 +31,8 @@ pub struct WaitingBoard {
     pub at: UnixMillis,
     /// Whether another node has the name. Otherwise the board only lacks an approval.
     pub is_name_taken: bool,
+    /// Whether its release keeps its messages if it enrols under another name.
+    pub can_be_renamed: bool,
 }
 
 /// An operator's decision about a board.
@@ -50,6 +55,9 @@ pub(super) struct Decisions {
     pub(super) approved: Vec<(String, String)>,
     /// The nodes whose names may go to new ones.
     pub(super) replaced: Vec<(String, String)>,
+    /// The nodes that enrol under another name than they ask for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) renamed: Vec<(String, String)>,
 }
 
 impl Decisions {
@@ -64,6 +72,12 @@ impl Decisions {
         }
     }
 
+    /// Returns the name that an operator has given to a waiting board.
+    pub(super) fn name_for(&self, node: NodeId) -> Option<&str> {
+        let node = node.to_string();
+        self.renamed.iter().find(|(id, _)| *id == node).map(|(_, name)| name.as_str())
+    }
+
     /// Admits `node` under `name`, which uses up its approval. `holders` are the nodes that have the name.
     pub(super) fn admit(
         &mut self,
@@ -72,8 +86,7 @@ impl Decisions {
         name: &str,
         holders: &[NodeId],
     ) -> Result<(), Refused> {
-        let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-        if name.is_empty() || !name.chars().all(is_allowed) || DEFAULT_NAMES.contains(&name) {
+        if !is_site_name(name) {
             let rule =
                 "a site needs a name of its own, made of letters, digits, `_` and `-`: see `scope.name_from`";
             return Err(Refused::Other(rule.into()));
@@ -89,6 +102,13 @@ impl Decisions {
         self.approved.retain(|approved| *approved != own);
         Ok(())
     }
+}
+
+pub(super) fn is_site_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+    (1..=NAME_CHARS_MAX).contains(&name.len())
+        && name.chars().all(is_allowed)
+        && !DEFAULT_NAMES.contains(&name)
 }
 
 /// Records the outcome of a board's request in the list of waiting ones.

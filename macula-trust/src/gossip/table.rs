@@ -22,7 +22,7 @@ use super::urgency::Urgency;
 use crate::NodeStatus;
 use crate::authority::AUTHORITY_ROLE;
 use crate::clock_skew::is_postdated;
-use crate::policy::{Policy, certified_scope};
+use crate::policy::{Policy, certified_scope, is_renamed};
 
 /// Number of changes that a returning peer can have missed without having to compare all hashes.
 const HISTORY_MAX: usize = 1_024;
@@ -359,6 +359,16 @@ impl Table {
 
     pub(super) fn scope_of(&self, id: &NodeId) -> Option<&str> {
         certified_scope(&self.certificates.get(id)?.claims.roles)
+    }
+
+    pub(super) fn claims_of(&self, id: &NodeId) -> Option<Arc<Claims>> {
+        Some(self.certificates.get(id)?.claims.clone())
+    }
+
+    pub(super) fn renamed(&self) -> Vec<(NodeId, Arc<Claims>)> {
+        let renamed =
+            self.certificates.iter().filter(|(id, it)| is_renamed(&it.claims.roles) && !self.is_retired(id));
+        renamed.map(|(id, it)| (*id, it.claims.clone())).collect()
     }
 
     pub(super) fn segment_of(&self, id: &NodeId) -> Option<&str> {

@@ -102,11 +102,11 @@ impl Template {
         !self.has_placeholder || !self.rule.pattern.split('.').any(|segment| matches!(segment, USER | CLIENT))
     }
 
-    /// Returns the rule for `principal`, whose certificate has `roles`, or `None` if it does not apply.
+    /// Returns the rule for `principal`, whose site has the name `scope`, or `None` if it does not apply.
     pub(super) fn resolve(
         &self,
         principal: &Principal,
-        roles: &[String],
+        scope: Option<&str>,
         effect: Effect,
     ) -> Option<Cow<'_, Rule>> {
         if !self.has_placeholder {
@@ -121,7 +121,7 @@ impl Template {
         let mut pattern = String::new();
         for segment in self.rule.pattern.split('.') {
             if segment == SCOPE {
-                push_level(certified_scope(roles)?, &mut pattern);
+                push_level(scope?, &mut pattern);
             } else if is_placeholder(segment) {
                 let value = if segment == USER { user.filter(|user| *user != ANONYMOUS) } else { client };
                 match value.filter(|value| !value.is_empty()) {

@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use macula_platform::node;
 use macula_proto::UnixMillis;
 use macula_pubsub::Pattern;
 use tokio::time::Instant;
 
 use super::{HistoryPage, Log, LogOffset};
-use crate::{Answer, Error};
+use crate::node::wiring::renames::renamed_sites;
+use crate::{Answer, Error, Node};
 
 /// Size of the entries at which a page ends.
 const PAGE_BYTES: usize = 512 * 1024;
@@ -64,7 +66,8 @@ impl Log {
     /// Returns a page of the [captured](Self::capture) messages that `query` selects, starting at the offset `from`.
     ///
     /// The group's leader searches an index of the times of publication, and sends only the matches. They are in the
-    /// order of their arrival, so a site's backlog follows newer messages of other sites.
+    /// order of their arrival, so a site's backlog follows newer messages of other sites. A pattern with the prefix of a
+    /// [renamed](crate::mesh::Mesh::rename_site) site also finds the messages that were recorded under its earlier names.
     ///
     /// ```no_run
     /// # async fn example(log: macula::Log, midnight: macula::pubsub::UnixMillis) -> Result<(), macula::Error> {
@@ -90,9 +93,10 @@ impl Log {
     pub fn history(&self, query: &HistoryQuery, from: LogOffset) -> Answer<HistoryPage> {
         let log = self.inner.clone();
         let HistoryQuery { pattern, times, page_entries } = query.clone();
+        let earlier = earlier_patterns(&self.node, pattern.as_str());
         self.node.on_node(async move {
             let started = Instant::now();
-            let mut page = log.search(pattern.as_str(), times.clone(), from).await?;
+            let mut page = search(&log, &pattern, &earlier, &times, from).await?;
             let has_room = |page: &HistoryPage| {
                 let bytes: usize = page.entries.iter().map(|entry| entry.entry.len()).sum();
                 page.entries.len() < page_entries && bytes < PAGE_BYTES
@@ -100,7 +104,7 @@ impl Log {
             while page.next < page.end && has_room(&page) && started.elapsed() < PAGE_DURATION {
                 // On the leader, a search runs on the node's thread.
                 tokio::task::yield_now().await;
-                let more = log.search(pattern.as_str(), times.clone(), page.next).await?;
+                let more = search(&log, &pattern, &earlier, &times, page.next).await?;
                 if more.first > page.next {
                     // The next page shows the caller that entries were deleted.
                     break;
@@ -114,4 +118,37 @@ impl Log {
             Ok(page)
         })
     }
+}
+
+/// Returns `pattern` under the earlier names of the site whose prefix it has.
+fn earlier_patterns(node: &Node, pattern: &str) -> Vec<String> {
+    for site in renamed_sites(&node.operator().config(), &node.inner.trust_store) {
+        if let [current, earlier @ ..] = &site.prefixes[..]
+            && let Some(rest) = pattern.strip_prefix(current.as_str()).filter(|rest| rest.starts_with('.'))
+        {
+            return earlier.iter().map(|prefix| format!("{prefix}{rest}")).collect();
+        }
+    }
+    Vec::new()
+}
+
+/// Returns the matches of all patterns, up to the offset that each of their searches has reached.
+async fn search(
+    log: &node::Log,
+    pattern: &Pattern,
+    earlier: &[String],
+    times: &Range<UnixMillis>,
+    from: LogOffset,
+) -> Result<HistoryPage, Error> {
+    let mut page = log.search(pattern.as_str(), times.clone(), from).await?;
+    for pattern in earlier {
+        let other = log.search(pattern, times.clone(), from).await?;
+        page.first = page.first.max(other.first);
+        page.next = page.next.min(other.next);
+        page.end = page.end.min(other.end);
+        page.entries.extend(other.entries);
+        page.entries.retain(|entry| entry.offset < page.next);
+        macula_proto::sort::by_key(&mut page.entries, |entry| entry.offset);
+    }
+    Ok(page)
 }

@@ -8,6 +8,7 @@ mod network;
 mod policy;
 mod restore;
 mod scope;
+mod site_name;
 
 use macula_diagnostics::Finding;
 pub use macula_diagnostics::health::Health;
@@ -23,7 +24,7 @@ use crate::diagnostics::Verdict;
 pub struct HealthCheck {
     /// Name of the check: `tasks`, `identity`, `listener`, `membership`, `routing_table`, `pubsub`, `rpc`,
     /// `mesh`, `files`, `policy`, `network`, `relay`, `compatibility`, `clock`, `disk`, `store`, `group`, `state`,
-    /// `gateway`, `scope`, `restore`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
+    /// `gateway`, `scope`, `name`, `restore`, `plugins`, `config`, `port_certificate` or `certificate`. Future versions may add more.
     pub name: &'static str,
     /// Severity of the result.
     pub verdict: Verdict,

@@ -45,7 +45,7 @@ use crate::{Answer, Error, Node};
 /// ```
 #[derive(Clone)]
 pub struct Mesh {
-    node: Node,
+    pub(super) node: Node,
 }
 
 /// Information about a mesh that has an authority.

@@ -78,7 +78,7 @@ use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
-use crate::node::wiring::{durable, enrolment, lineage, network, tags, upgrade};
+use crate::node::wiring::{durable, enrolment, lineage, network, renames, tags, upgrade};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -247,6 +247,7 @@ fn open(
     let layers = core_config(&config, data.as_ref(), seed, handlers_on)?;
     let core = Core::new(transport, book, layers, env, custom)?;
     core.pubsub.set_payload_bytes_max(config.pubsub.payload_bytes_max);
+    core.durable.set_renamed_sites(renames::renamed_sites(&config, &trust_store));
     tags::check_supported(&core, &config)?;
     let advertiser = network::advertiser(&core, &config);
     core.feed.follow(Layer::Node, credentials.events());

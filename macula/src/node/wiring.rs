@@ -17,6 +17,7 @@ pub(crate) mod groups;
 pub(crate) mod lineage;
 pub(crate) mod multicast;
 pub(crate) mod network;
+pub(crate) mod renames;
 pub(crate) mod restoration;
 #[cfg(feature = "coordination")]
 mod retained;

@@ -16,7 +16,7 @@ use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};
 
 /// The events that make up the audit trail.
-const AUDITED: [&str; 22] = [
+const AUDITED: &[&str] = &[
     "board_decided",
     "board_moved",
     "board_outbox_lost",
@@ -37,6 +37,7 @@ const AUDITED: [&str; 22] = [
     "policy_deployed",
     "remote_change",
     "service_connected",
+    "site_renamed",
     "site_retired",
     "user_changed",
 ];

@@ -110,17 +110,28 @@ impl Update {
     fn changes(&self, sites: &[Site]) -> BTreeMap<String, Vec<String>> {
         let mut names: Vec<String> =
             sites.iter().filter_map(|site| Some(site.scope.as_ref()?.to_lowercase())).collect();
+        let renamed_from = |name: &str| {
+            sites.iter().find(|site| site.former_scopes.iter().any(|it| it.eq_ignore_ascii_case(name)))
+        };
         for name in self.new.site_names() {
-            if !name.ends_with('*') && !names.iter().any(|known| known == name) {
+            if let Some(current) = renamed_from(name).and_then(|site| site.scope.as_ref()) {
+                output::say(&format!("note: `{name}` selects the site that is now called `{current}`"));
+            } else if !name.ends_with('*') && !names.iter().any(|known| known == name) {
                 output::say(&format!("note: no site is called `{name}` yet"));
             }
         }
         names.extend([&self.old, &self.new].into_iter().flat_map(FleetFile::site_names).map(String::from));
+        names.retain(|name| renamed_from(name).is_none());
         names.sort();
         names.dedup();
         let mut changes = BTreeMap::<String, Vec<String>>::new();
         for name in names {
-            for change in differences(&self.old.values_for(&name), &self.new.values_for(&name)) {
+            let site = sites
+                .iter()
+                .find(|site| site.scope.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&name)));
+            let mut all = vec![name.clone()];
+            all.extend(site.iter().flat_map(|site| site.former_scopes.iter().cloned()));
+            for change in differences(&self.old.values_for_names(&all), &self.new.values_for_names(&all)) {
                 changes.entry(change).or_default().push(name.clone());
             }
         }

@@ -1,6 +1,7 @@
 //! Sites with scopes of their own, behind modelled routers.
 
 mod new_board;
+mod renaming;
 mod values;
 mod wills;
 

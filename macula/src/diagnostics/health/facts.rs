@@ -36,6 +36,7 @@ impl Node {
             .chain(self.durable_checks())
             .chain(self.gateway_checks())
             .chain(self.scope_check())
+            .chain(super::site_name::name_check(self))
             .chain(super::scope::duplicate_name_check(self))
             .chain(super::scope::clone_check(self))
             .chain(self.restore_check())

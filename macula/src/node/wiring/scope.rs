@@ -1,7 +1,8 @@
 //! Finds the other members of the node's [`Scope`], and mirrors their directory records.
 //!
 //! A member is a node that claims the same scope, and whose certificate names the same scope as this node's, or none if
-//! this node's does not. It stays one while it is absent, so that its messages are stored.
+//! this node's does not. It stays one while it is absent, so that its messages are stored, and while only one of the two
+//! has taken the new name of their site.
 
 mod gate;
 mod migration;
@@ -21,7 +22,7 @@ use macula_proto::{Contact, Frame, Gate, Liveness as _, NodeId};
 use macula_pubsub::Scope;
 use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
-use macula_trust::policy::certified_scope;
+use macula_trust::policy::{certified_scope, is_renamed, site_names};
 use macula_trust::{NodeStatus, StatusSource};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,10 @@ pub(crate) struct ScopeMember {
     /// The value of this node's [`SCOPE_TAG`].
     pub(crate) tag: String,
     pub(crate) is_certified: bool,
+    /// The names in the certificate with which the node has started, from the current to the first.
+    pub(crate) names: Vec<String>,
+    /// The host name in the system's files at the start, if the scope is named after the host.
+    pub(crate) saved_host_name: Option<String>,
     trust_store: TrustStore,
     pub(crate) file: ScopeFile,
 }
@@ -70,7 +75,11 @@ impl ScopeMember {
         roles: &[String],
         data: Option<&DataDir>,
     ) -> Result<Option<Scope>, ConfigError> {
-        let Some(scope) = config.build_scope(certified_scope(roles))? else {
+        let scope = match certified_scope(roles).filter(|_| is_renamed(roles)) {
+            Some(name) => config.build_assigned_scope(name)?,
+            None => config.build_scope(certified_scope(roles))?,
+        };
+        let Some(scope) = scope else {
             // A forgotten configuration file must not expose the site's topics.
             let is_unset = config.entry("scope.enabled")?.origin == Origin::Default;
             if is_unset && data.is_some_and(|data| data.scope_file().exists()) {
@@ -112,6 +121,8 @@ impl ScopeMember {
             return Ok(None);
         };
         let me = identity.id();
+        let names: Vec<&str> = site_names(&claims.roles).collect();
+        let scope = scope.with_reserved_names(names.get(1..).unwrap_or_default());
         let file = ScopeFile::open(data, &scope);
         let scope = scope.with_former_prefix(file.former_prefix());
         file.members().into_iter().chain([me]).for_each(|id| scope.meet(id));
@@ -121,6 +132,8 @@ impl ScopeMember {
             directory: MirroredDirectory::new(Contact { id: me, addrs: Vec::new() }),
             me,
             is_certified: certified.is_some(),
+            names: names.into_iter().map(String::from).collect(),
+            saved_host_name: config.saved_scope_host_name(),
             trust_store: trust_store.clone(),
             file,
         })))
@@ -131,10 +144,9 @@ impl ScopeMember {
         &self,
         all: &'a [Member],
     ) -> impl Iterator<Item = (&'a Member, ScopeTag<'a>)> {
-        let own = ScopeTag::parse(&self.tag).map(|tag| tag.identity);
         let live = all.iter().filter(|member| member.state.is_present() || member.id() == self.me);
         live.filter_map(move |member| {
-            Some((member, ScopeTag::of(member).filter(|it| Some(it.identity) == own)?))
+            Some((member, ScopeTag::of(member).filter(|it| self.is_named_by(&member.id(), *it))?))
         })
     }
 
@@ -160,7 +172,21 @@ impl ScopeMember {
 
     /// Returns whether a node's tag names this scope.
     pub(crate) fn is_claimed_by(&self, member: &Member) -> bool {
-        ScopeTag::of(member).map(|tag| tag.identity) == ScopeTag::parse(&self.tag).map(|tag| tag.identity)
+        ScopeTag::of(member).is_some_and(|tag| self.is_named_by(&member.id(), tag))
+    }
+
+    /// Returns whether the tag of node `id` has this scope's name, or another one that their site has had.
+    fn is_named_by(&self, id: &NodeId, tag: ScopeTag<'_>) -> bool {
+        if ScopeTag::parse(&self.tag).is_some_and(|own| own.identity == tag.identity) {
+            return true;
+        }
+        let is_tagged = |name: &String| {
+            self.scope
+                .prefix_for(name)
+                .is_some_and(|it| tag::identity(&it, self.scope.realm()) == tag.identity)
+        };
+        self.has_fitting_certificate(id) == Some(true)
+            && self.trust_store.site_names(id).iter().any(is_tagged)
     }
 
     /// Waits for the certificates of the nodes whose subscriptions claim this scope, and updates the members.
@@ -175,9 +201,10 @@ impl ScopeMember {
 
     /// Serves a stream that starts with `DHT_MIRROR`. It can arrive before the sender's tag.
     pub(crate) async fn on_stream(&self, from: NodeId, first: &Frame, tx: AnyTx, rx: AnyRx) {
-        let identity = |tag| Some(ScopeTag::parse(tag)?.identity);
-        let claimed = str::from_utf8(first.payload()).ok().and_then(identity);
-        if claimed != identity(&self.tag) || self.has_fitting_certificate(&from) != Some(true) {
+        let claimed = str::from_utf8(first.payload()).ok().and_then(ScopeTag::parse);
+        if !claimed.is_some_and(|tag| self.is_named_by(&from, tag))
+            || self.has_fitting_certificate(&from) != Some(true)
+        {
             return reject_stream(tx, rx);
         }
         self.scope.meet(from);
@@ -286,7 +313,12 @@ impl ScopeMember {
     pub(crate) fn has_fitting_certificate(&self, id: &NodeId) -> Option<bool> {
         let expected = self.is_certified.then(|| self.scope.name());
         match StatusSource::status(&self.trust_store, id) {
-            NodeStatus::Member(claims) => Some(certified_scope(&claims.roles) == expected),
+            NodeStatus::Member(claims) if expected.is_none() => {
+                Some(certified_scope(&claims.roles).is_none())
+            }
+            NodeStatus::Member(claims) => {
+                Some(site_names(&claims.roles).any(|name| self.names.iter().any(|own| own == name)))
+            }
             NodeStatus::Open if expected.is_none() => Some(true),
             NodeStatus::Revoked => Some(false),
             NodeStatus::Open | NodeStatus::Unknown => None,

@@ -1,11 +1,13 @@
-//! Copies a site's retained values to their new names when its scope is switched on or changed. None is deleted.
+//! Copies a site's retained values to their new names when its scope is switched on or changed.
+//!
+//! The originals are cleared only under the names that are reserved for the site.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula_membership::{Member, Membership as _};
 use macula_proto::sort::CollectTree as _;
-use macula_proto::{Backoff, Name, NodeId, Reachability};
+use macula_proto::{Backoff, Name, NodeId, Reachability, Realm};
 use macula_pubsub::Pattern;
 use tokio::time::{sleep, timeout};
 
@@ -24,7 +26,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_ho
 impl ScopeMember {
     /// Returns whether retained values remain to be copied.
     pub(crate) fn is_migrating(&self) -> bool {
-        self.file.layout() != Some(Layout::of(&self.scope))
+        self.file.layout() != Some(Layout::of(&self.scope)) || !self.file.interim_prefixes().is_empty()
     }
 
     /// Makes a first attempt, so that the clients find their values when they connect.
@@ -49,15 +51,24 @@ impl ScopeMember {
 
     async fn migrate(&self, core: &Core) {
         let new = Layout::of(&self.scope);
+        let old = self.file.layout();
+        let mut prefixes: Vec<String> = old.iter().map(|old| old.prefix.clone()).collect();
+        prefixes.extend(self.file.interim_prefixes());
+        let mut reserved: Vec<String> =
+            self.scope.reserved_prefixes().iter().rev().map(Name::to_string).collect();
+        reserved.retain(|prefix| *prefix != new.prefix);
+        prefixes.retain(|prefix| !reserved.contains(prefix));
         let mut is_complete = true;
-        let formerly_shared = match self.file.layout() {
-            Some(old) if old == new => return,
-            Some(old) => {
-                is_complete &= self.copy_within_scope(core, &old).await;
-                &old.shared - &new.shared
+        // The scope's own store comes first, because its devices must not wait for the uplink.
+        for store in [self.scope.store_realm(), self.scope.realm()] {
+            for prefix in &prefixes {
+                is_complete &= self.copy_within_scope(core, store, prefix).await;
             }
-            None => ["#".to_owned()].into(),
-        };
+            for prefix in &reserved {
+                is_complete &= self.move_within_scope(core, store, prefix).await;
+            }
+        }
+        let formerly_shared = old.map_or_else(|| ["#".to_owned()].into(), |old| &old.shared - &new.shared);
         for pattern in formerly_shared.iter().filter_map(|text| text.parse().ok()) {
             is_complete &= self.copy_from_mesh(core, &pattern).await;
         }
@@ -82,19 +93,35 @@ impl ScopeMember {
         core.pubsub.copy_retained(scope.realm(), pattern, &rename).await
     }
 
-    /// Copies the scope's values that have a new name.
-    async fn copy_within_scope(&self, core: &Core, old: &Layout) -> bool {
+    /// Copies the values under an earlier `prefix` that have a new name. Of the mesh's, it takes the imported ones.
+    async fn copy_within_scope(&self, core: &Core, store: &Realm, prefix: &str) -> bool {
         let scope = &self.scope;
-        let Ok(pattern) = format!("{}.#", old.prefix).parse() else { return true };
+        let is_own_store = store == scope.store_realm();
+        // A board may have asked for the name of another site, and must not get that site's values.
+        if !is_own_store && (self.is_certified || prefix == scope.prefix().as_str()) {
+            return true;
+        }
+        let Ok(pattern) = format!("{prefix}.#").parse() else { return true };
         let rename = |topic: &Name, _: &NodeId| {
-            let local: Name = topic.as_str().get(old.prefix.len() + 1..)?.parse().ok()?;
-            scope.mesh_name(&local).ok().filter(|new| new != topic)
+            self.new_name(prefix, topic).filter(|new| is_own_store || scope.may_enter(scope.realm(), new))
         };
-        let rename_imported = |topic: &Name, publisher: &NodeId| {
-            rename(topic, publisher).filter(|new| scope.may_enter(scope.realm(), new))
+        core.pubsub.copy_retained(store, &pattern, &rename).await
+    }
+
+    /// Moves the values under a reserved `prefix`. Of the mesh's, it takes the imported ones and those of the site's nodes.
+    async fn move_within_scope(&self, core: &Core, store: &Realm, prefix: &str) -> bool {
+        let scope = &self.scope;
+        let Ok(pattern) = format!("{prefix}.#").parse() else { return true };
+        let rename = |topic: &Name, publisher: &NodeId| {
+            let is_own =
+                store == scope.store_realm() || self.has_fitting_certificate(publisher) == Some(true);
+            self.new_name(prefix, topic).filter(|new| is_own || scope.may_enter(scope.realm(), new))
         };
-        let has_imported = old.prefix == scope.prefix().as_str()
-            || core.pubsub.copy_retained(scope.realm(), &pattern, &rename_imported).await;
-        core.pubsub.copy_retained(scope.store_realm(), &pattern, &rename).await && has_imported
+        core.pubsub.move_retained(store, &pattern, &rename).await
+    }
+
+    fn new_name(&self, prefix: &str, topic: &Name) -> Option<Name> {
+        let local: Name = topic.as_str().get(prefix.len() + 1..)?.parse().ok()?;
+        self.scope.mesh_name(&local).ok().filter(|new| new != topic)
     }
 }

@@ -41,6 +41,9 @@ struct Content {
     prefix: String,
     /// The prefix before the last change, under which other nodes may still have messages for this one.
     former_prefix: String,
+    /// The prefixes that the node has used since its `layout` was last complete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    interim_prefixes: Vec<String>,
     /// `None` while the values from before the scope remain to be copied.
     layout: Option<Layout>,
     /// The topics that this node has retained without knowing the server's clock and values.
@@ -54,6 +57,9 @@ pub(super) struct Layout {
     pub(super) prefix: String,
     pub(super) export: BTreeSet<String>,
     pub(super) shared: BTreeSet<String>,
+    /// The prefixes of the site's earlier names, whose values have been moved.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reserved: Vec<String>,
 }
 
 impl Content {
@@ -70,6 +76,7 @@ impl Layout {
             prefix: scope.prefix().to_string(),
             export: texts(&rules.export),
             shared: texts(&rules.shared),
+            reserved: scope.reserved_prefixes().iter().map(Name::to_string).collect(),
         }
     }
 }
@@ -81,12 +88,19 @@ impl ScopeFile {
         let written = path.as_deref().and_then(Content::load).unwrap_or_default();
         let mut current = Content { prefix: scope.prefix().to_string(), ..written.clone() };
         if current.prefix != written.prefix {
-            current.members.clear();
-            current.known_members.clear();
+            // A renamed site keeps its nodes.
+            if !scope.reserved_prefixes().iter().any(|it| it.as_str() == written.prefix) {
+                current.members.clear();
+                current.known_members.clear();
+            }
+            if written.layout.as_ref().is_some_and(|it| it.prefix != written.prefix) {
+                current.interim_prefixes.push(written.prefix.clone());
+            }
             current.former_prefix.clone_from(&written.prefix);
         }
         if !data.is_some_and(|data| data.state_file().exists()) {
-            current.layout = Some(Layout::of(scope));
+            // A board that this one replaces may have left values under the site's earlier names.
+            current.layout = Some(Layout { reserved: Vec::new(), ..Layout::of(scope) });
         }
         Self { path, current: Mutex::new(current), written: written.into(), changed: Default::default() }
     }
@@ -161,7 +175,13 @@ impl ScopeFile {
     }
 
     pub(super) fn set_layout(&self, layout: Layout) {
-        self.current.lock().layout = Some(layout);
+        let mut current = self.current.lock();
+        current.layout = Some(layout);
+        current.interim_prefixes.clear();
+    }
+
+    pub(super) fn interim_prefixes(&self) -> Vec<String> {
+        self.current.lock().interim_prefixes.clone()
     }
 
     /// Writes the file if its content has changed. After a failure, the next call tries again.

@@ -1,6 +1,7 @@
 //! The member tag with which a node claims a scope, such as `d 5f3a09c1 sites.van`.
 
 use macula_membership::Member;
+use macula_proto::{Name, Realm};
 use macula_pubsub::{Pattern, Scope};
 
 pub(crate) const SCOPE_TAG: &str = "@scope";
@@ -23,7 +24,7 @@ impl<'a> ScopeTag<'a> {
 
     /// Returns whether a topic is under the scope's prefix.
     #[cfg(feature = "coordination")]
-    pub(crate) fn covers(self, topic: &macula_proto::Name) -> bool {
+    pub(crate) fn covers(self, topic: &Name) -> bool {
         let prefix = self.identity.split_once('@').map_or(self.identity, |(prefix, _)| prefix);
         topic.as_str().strip_prefix(prefix).is_some_and(|rest| rest.starts_with('.'))
     }
@@ -43,6 +44,13 @@ pub(super) fn value(scope: &Scope, is_durable: bool) -> String {
         texts.join(" ")
     });
     let checksum = crc32fast::hash(lists.join("\n").as_bytes());
-    let identity = format!("{}@{}", scope.prefix(), scope.realm().to_wire());
-    format!("{} {checksum:08x} {}", if is_durable { 'd' } else { 'm' }, identity.trim_end_matches('@'))
+    format!(
+        "{} {checksum:08x} {}",
+        if is_durable { 'd' } else { 'm' },
+        identity(scope.prefix(), scope.realm())
+    )
+}
+
+pub(super) fn identity(prefix: &Name, realm: &Realm) -> String {
+    format!("{prefix}@{}", realm.to_wire()).trim_end_matches('@').to_owned()
 }
