@@ -11,6 +11,7 @@ mod check;
 mod device;
 mod faults;
 mod host;
+mod identity;
 mod plan;
 mod replacement;
 mod revision;

@@ -91,6 +91,13 @@ fn working_boards_hand_over_all_commands() {
 }
 
 #[test]
+fn renamed_and_cloned_sites_keep_their_readings_and_commands() {
+    let run = torture(&["fleet", "--seeds=1..2", "--seconds=20", "--faults=rename,clone", "--no-shrink"]);
+    let output = printed(&run);
+    assert!(run.status.success() && output.contains("`rename`") && output.contains("`clone`"), "{output}");
+}
+
+#[test]
 fn commands_that_are_lost_without_a_report_are_detected() {
     let run = torture(&["fleet", "--seeds=1..3", "--seconds=20", "--plant=hide-losses"]);
     assert!(run.status.success() && printed(&run).contains("has not arrived"), "{}", printed(&run));

@@ -3,6 +3,7 @@
 //! | Kind | Invariant |
 //! |---|---|
 //! | `name` | A board enrols under its own name. One whose name is taken is refused, and listed as waiting |
+//! | `clone` | The server reports a clone, and gives the site to its original for good |
 //! | `file` | The server keeps the file that it has confirmed |
 //! | `status` | A site that is reported as current has exactly its settings and users, and no site refuses them |
 //! | `users` | A site never has another site's user, and its own can sign in |
@@ -26,7 +27,7 @@ use tokio::time::sleep;
 
 use super::device;
 use super::host::Host;
-use super::revision::{HARMFUL_ALPN, Revision, SITE_PREFIX};
+use super::revision::{HARMFUL_ALPN, Revision, SITE_PREFIX, site_name};
 use super::traffic::{Delivery, Receiver, Tag, Violation};
 use super::world::{HISTORY_LOG, POLL_INTERVAL, World};
 use crate::report::ALLOWED;
@@ -58,8 +59,9 @@ pub(super) async fn observe(world: Rc<World>) {
         observer.check_server(&world);
         for board in world.boards() {
             observer.check_stages(&world, &board);
-            if let Some(user) =
-                users_of(&board).iter().find(|it| it.starts_with(SITE_PREFIX) && **it != board.name)
+            if let Some(user) = users_of(&board)
+                .iter()
+                .find(|it| it.starts_with(SITE_PREFIX) && **it != site_name(board.site))
             {
                 world.fail("users", &format!("{} has the user of {user}", board.name));
             }
@@ -111,6 +113,15 @@ pub(super) async fn convergence(world: &World) {
                 site.id.short()
             ));
         }
+        let has_old_name = |board: &&Rc<Host>| {
+            let suffix = format!(".{}", world.name_of(board.site));
+            board.node().is_some_and(|node| {
+                node.operator().scope().is_none_or(|it| !it.prefix().as_str().ends_with(&suffix))
+            })
+        };
+        if let Some(board) = boards.values().find(has_old_name) {
+            return Some(format!("{} does not use the name {}", board.name, world.name_of(board.site)));
+        }
         if sites.len() < world.boards.borrow().len() || members <= sites.len() {
             return Some(format!("the server has only {} sites and {members} members", sites.len()));
         }
@@ -125,7 +136,7 @@ pub(super) async fn sign_ins(world: &Rc<World>) {
     let mut tasks = JoinSet::new();
     for board in world.boards() {
         let world = world.clone();
-        let users = [common_user.clone(), board.name.clone()];
+        let users = [common_user.clone(), site_name(board.site)];
         tasks.spawn_local(async move {
             for user in users {
                 if !device::signs_in(&board, &user).await {
@@ -260,7 +271,7 @@ impl Observer {
 /// Compares the server's report about a site with its board.
 fn check_site(world: &World, revision: Revision, site: &SiteRollout, board: &Host) {
     let name = &board.name;
-    if site.name != *name {
+    if world.site_named(&site.name) != Some(board.site) {
         world.fail("name", &format!("{name} has enrolled as {}", site.name));
     }
     if site.state == SettingsState::Refused {
@@ -278,7 +289,7 @@ fn check_site(world: &World, revision: Revision, site: &SiteRollout, board: &Hos
         }
     }
     let users = users_of(board);
-    if users != revision.users(name) {
+    if users != revision.users(&site_name(board.site)) {
         world.fail("status", &format!("{name} is current in {revision:?} with the users {users:?}"));
     }
 }
@@ -287,7 +298,9 @@ fn check_site(world: &World, revision: Revision, site: &SiteRollout, board: &Hos
 async fn retry_after_outage(world: &World, revision: Revision, sites: &[SiteRollout]) {
     let is_excused = |site: &SiteRollout| {
         site.state == SettingsState::RolledBack
-            && world.disturbed.borrow().iter().any(|name| *name == site.name || *name == world.server.name)
+            && world.disturbed.borrow().iter().any(|name| {
+                world.site_named(name) == world.site_named(&site.name) || *name == world.server.name
+            })
     };
     if sites.iter().any(is_excused) {
         world.disturbed.take();
@@ -297,7 +310,7 @@ async fn retry_after_outage(world: &World, revision: Revision, sites: &[SiteRoll
 }
 
 /// Waits until there is no `obstacle`, and otherwise reports the last one.
-async fn eventually(world: &World, kind: &str, mut obstacle: impl AsyncFnMut() -> Option<String>) {
+pub(super) async fn eventually(world: &World, kind: &str, mut obstacle: impl AsyncFnMut() -> Option<String>) {
     let deadline = now() + PROGRESS_TIMEOUT;
     while let Some(obstacle) = obstacle().await {
         if now() >= deadline {

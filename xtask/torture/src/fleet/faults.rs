@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use super::check;
 use super::host::{Host, Impairment};
+use super::identity;
 use super::plan::{FleetFault, PlannedFault, PlantedBug};
 use super::replacement;
 use super::revision::Revision;
@@ -69,7 +70,10 @@ impl Injection {
             | FleetFault::Replace
             | FleetFault::Swap
             | FleetFault::SwapUnmarked
-            | FleetFault::Overlap => {
+            | FleetFault::Overlap
+            | FleetFault::Rename
+            | FleetFault::Clone
+            | FleetFault::CloneWhileOff => {
                 self.contested.borrow_mut().insert(site).then_some(())?;
                 let outcome = self.change_board(&board).await;
                 self.contested.borrow_mut().remove(&site);
@@ -143,6 +147,11 @@ impl Injection {
             FleetFault::Swap => replacement::replace_stopped(world, board, true, pause / 2).await?,
             FleetFault::SwapUnmarked => replacement::replace_stopped(world, board, false, pause / 2).await?,
             FleetFault::Overlap => replacement::replace_running(world, board, length).await?,
+            FleetFault::Rename => {
+                identity::rename(world, board, format!("renamed-{}", self.fault.number)).await?
+            }
+            FleetFault::Clone => identity::clone(world, board, false, length).await?,
+            FleetFault::CloneWhileOff => identity::clone(world, board, true, length).await?,
             _ => self.clash(board).await,
         }
         Some(())

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -197,6 +197,14 @@ impl Host {
         self.directory.join(self.incarnation.get().to_string())
     }
 
+    /// Copies the data directory to `target`. Returns `None` unless the node is running.
+    pub(super) fn copy_card(&self, target: &Path) -> Option<()> {
+        self.node()?;
+        std::fs::create_dir_all(target.parent()?).expect("the directory should be created");
+        self.process()?.disk.copy_to(target, Unsynced::Lost).expect("the data directory should be copied");
+        Some(())
+    }
+
     pub(super) fn written_bytes(&self) -> u64 {
         self.written_bytes.get() + self.process.borrow().as_ref().map_or(0, |it| it.disk.usage().bytes)
     }
@@ -241,6 +249,8 @@ impl Host {
 
     fn builder(&self) -> NodeBuilder {
         let builder = Node::builder().name(&self.name).data_dir(self.data_dir()).listen(self.listen);
+        let builder = builder
+            .machine(macula::config::Machine::new(&self.name, &format!("{}-{}", self.listen, self.number)));
         self.settings
             .iter()
             .fold(builder.on_this_runtime(), |builder, (key, value)| builder.set(key, value.as_str()))

@@ -38,6 +38,12 @@ pub(super) enum FleetFault {
     SwapUnmarked,
     /// A new board starts while the marked one keeps running
     Overlap,
+    /// The server gives a site another name
+    Rename,
+    /// A copy of a board's card starts on other hardware
+    Clone,
+    /// The same, while the original is off for 45 s
+    CloneWhileOff,
     /// The file gets new users and settings, which may need a restart
     Change,
     /// For a while, the file has a setting that cuts sites off, in stages of one site
@@ -61,6 +67,8 @@ pub(super) enum PlantedBug {
     HideLosses,
     /// All commands go to the first site
     MisrouteCommands,
+    /// A clone that counts as refused delivers its readings
+    AdmitClones,
 }
 
 #[derive(Clone, Copy)]
@@ -120,6 +128,7 @@ impl PlantedBug {
             Self::StaleSettings | Self::LeakUsers => &[FleetFault::Change],
             Self::IgnoreStages => &[FleetFault::HarmfulChange],
             Self::GiveNameAway => &[FleetFault::NameClash],
+            Self::AdmitClones => &[FleetFault::CloneWhileOff],
             Self::HideLosses => &[FleetFault::SwapUnmarked],
             Self::MisrouteCommands => &[FleetFault::Lossy],
             Self::ForgetFile => &[FleetFault::ServerRestart],

@@ -139,6 +139,7 @@ fn record_end(world: &Rc<World>, board: &Rc<Host>) {
         world.traffic.borrow_mut().ends.push(BoardEnd {
             site: board.site,
             board: board.number,
+            since: board.off_since(),
             at: board.off_since(),
             lost_commands: if world.has_bug(PlantedBug::HideLosses) { 0 } else { commands },
             loses_readings_from: if has_lost_readings {

@@ -2,7 +2,7 @@
 //!
 //! | Kind | Invariant |
 //! |---|---|
-//! | `misfiled` | A message arrives only at its own site's device, and only under one of that site's names |
+//! | `misfiled` | A message arrives only at its own site's device, and only under one of that site's names. A refused clone's never does |
 //! | `order` | A receiver gets a sender's messages in order, and a message again only together with those that followed it |
 //! | `commands` | Each acknowledged command reaches its device, unless the server has reported its loss with a board |
 //! | `readings` | Each acknowledged reading reaches the history, with the same exception |
@@ -53,6 +53,8 @@ pub(super) struct Delivery {
 pub(super) struct BoardEnd {
     pub(super) site: usize,
     pub(super) board: u16,
+    /// The time from which it may have taken commands that no device has received.
+    pub(super) since: Duration,
     /// The time from which it has taken no more commands.
     pub(super) at: Duration,
     /// The number of commands that may be missing. [`usize::MAX`] stands for a warning without a number.
@@ -67,6 +69,8 @@ pub(super) struct Traffic {
     pub(super) acknowledged: BTreeMap<Tag, Duration>,
     pub(super) deliveries: Vec<Delivery>,
     pub(super) ends: Vec<BoardEnd>,
+    /// The clones that the server has never admitted.
+    pub(super) refused_boards: Vec<u16>,
     last_number: u64,
 }
 
@@ -87,7 +91,10 @@ impl Traffic {
         let mut series = BTreeMap::<_, Vec<&Delivery>>::new();
         for delivery @ Delivery { site, receiver, tag, at } in &self.deliveries {
             let is_meant = match tag.sender {
-                Sender::Meter(_) => matches!(receiver, Receiver::Panel | Receiver::History),
+                Sender::Meter(board) => {
+                    matches!(receiver, Receiver::Panel | Receiver::History)
+                        && !self.refused_boards.contains(&board)
+                }
                 Sender::Controller(device) => device == *receiver,
             };
             if tag.site != *site || !is_meant {
@@ -140,18 +147,25 @@ impl Traffic {
             .iter()
             .filter(|it| matches!(it.tag.sender, Sender::Controller(_)) && seen.insert(it.tag));
         first
-            .filter(|it| self.ends.iter().any(|end| end.at < it.at && self.may_have_waited(&it.tag, end)))
+            .filter(|it| {
+                self.ends.iter().any(|end| {
+                    end.since == end.at
+                        && end.at < it.at
+                        && !self.refused_boards.contains(&end.board)
+                        && self.may_have_waited(&it.tag, end)
+                })
+            })
             .count()
     }
 
-    /// Returns whether a command was sent before `end`, and its device had no later one by then.
+    /// Returns whether a command was sent before `end`, and its device had no later one when that began.
     fn may_have_waited(&self, tag: &Tag, end: &BoardEnd) -> bool {
         let is_later = |it: &Delivery| {
             (it.tag.site, it.tag.sender) == (tag.site, tag.sender) && it.tag.number > tag.number
         };
         end.site == tag.site
             && self.acknowledged.get(tag).is_some_and(|sent_at| *sent_at <= end.at)
-            && !self.deliveries.iter().any(|it| it.at < end.at && is_later(it))
+            && !self.deliveries.iter().any(|it| it.at < end.since && is_later(it))
     }
 
     fn check_order(&self, deliveries: &[&Delivery]) -> Result<(), Violation> {

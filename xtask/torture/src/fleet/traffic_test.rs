@@ -27,6 +27,7 @@ fn ended(mut traffic: Traffic, at: u64, lost_commands: usize) -> Traffic {
     traffic.ends.push(BoardEnd {
         site: 0,
         board: 3,
+        since: secs(at),
         at: secs(at),
         lost_commands,
         loses_readings_from: secs(at),
@@ -82,6 +83,17 @@ fn a_message_for_another_site_or_device_is_misfiled() {
     let mut readings = traffic(METER, Receiver::History, &[1, 2, 3, 4, 5]);
     readings.deliveries[2].site = 1;
     assert_eq!(verdict(&readings), Err("misfiled"));
+}
+
+#[test]
+fn a_refused_clone_delivers_nothing_and_an_admitted_one_takes_commands_only_for_a_while() {
+    let readings = Traffic { refused_boards: vec![3], ..traffic(METER, Receiver::History, &[1, 2, 3, 4, 5]) };
+    assert_eq!(verdict(&readings), Err("misfiled"));
+    for (numbers, expected) in [(&[1, 4, 5][..], Ok(2)), (&[1, 5], Err("commands"))] {
+        let mut traffic = ended(commands(numbers), 3, usize::MAX);
+        traffic.ends[0].since = secs(2);
+        assert_eq!(verdict(&traffic), expected);
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The server and the boards of one run, and the steps with which an operator sets them up.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -75,6 +76,8 @@ pub(super) struct World {
     /// The names of the hosts that a fault has kept from their peers.
     pub(super) disturbed: RefCell<Vec<String>>,
     pub(super) traffic: RefCell<Traffic>,
+    /// The sites whose new name the server has yet to confirm.
+    pub(super) renaming: RefCell<BTreeSet<usize>>,
     /// Number of boards whose end has begun, and is not in `traffic` yet.
     pub(super) ending_boards: Cell<usize>,
     /// Whether the meters and controllers have to stop, and the valves to stay awake.
@@ -107,6 +110,7 @@ impl World {
             applied: Cell::new(None),
             disturbed: RefCell::default(),
             traffic: RefCell::default(),
+            renaming: RefCell::default(),
             ending_boards: Cell::new(0),
             is_quiet: Cell::new(false),
             names: RefCell::new((0..options.sites).map(|site| vec![site_name(site)]).collect()),
@@ -175,6 +179,10 @@ impl World {
 
     pub(super) fn name_of(&self, site: usize) -> String {
         self.names.borrow()[site].last().cloned().unwrap_or_default()
+    }
+
+    pub(super) fn add_name(&self, site: usize, name: String) {
+        self.names.borrow_mut()[site].push(name);
     }
 
     /// Returns the site that has or had `name`.

@@ -1,0 +1,135 @@
+//! Faults that concern a site's identity: a new name, and a copy of its card.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::host::Host;
+use super::plan::PlantedBug;
+use super::traffic::BoardEnd;
+use super::world::{POLL_INTERVAL, World};
+use super::{check, device, replacement};
+use crate::report::ALLOWED;
+use crate::sessions::history::now;
+
+/// Time for which the original stays off, in which the server declares it dead.
+const ORIGINAL_DOWNTIME: Duration = Duration::from_secs(45);
+
+/// Interval at which the server's choice between a board and its clone is observed.
+const WATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs `sites rename`, as often as it takes for the server to confirm it.
+pub(super) async fn rename(world: &World, board: &Host, new: String) -> Option<()> {
+    replacement::until_working(world, board).await?;
+    let old = world.name_of(board.site);
+    world.add_name(board.site, new.clone());
+    // Until the call returns, an application cannot know which of the two names works.
+    world.renaming.borrow_mut().insert(board.site);
+    loop {
+        let names = (old.clone(), new.clone());
+        match world.server.run(move |node, _| node.operator().mesh().rename_site(&names.0, &names.1)).await {
+            Some(Ok(_)) => break,
+            Some(Err(error)) => world.fail("name", &format!("the server has not renamed {old}: {error}")),
+            None => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    world.renaming.borrow_mut().remove(&board.site);
+    world.note(&format!("renamed {old} to {new}"));
+    Some(())
+}
+
+/// Starts a copy of a board's card on other hardware, and runs a meter there until the server has refused it.
+pub(super) async fn clone(
+    world: &Rc<World>,
+    original: &Rc<Host>,
+    stops_original: bool,
+    length: Duration,
+) -> Option<()> {
+    replacement::until_working(world, original).await?;
+    let clone = world.new_board(original.site, POLL_INTERVAL);
+    if original.copy_card(&clone.data_dir()).is_none() {
+        clone.destroy();
+        return None;
+    }
+    if stops_original {
+        clone.keep_off(ORIGINAL_DOWNTIME / 2);
+        world.disturbed.borrow_mut().push(original.name.clone());
+        original.stop(ORIGINAL_DOWNTIME).await;
+    }
+    let since = now();
+    let admitted_until = Cell::new(None);
+    let watching = async {
+        loop {
+            sleep(WATCH_INTERVAL).await;
+            if is_member(world, &clone) {
+                admitted_until.set(Some(now()));
+            }
+        }
+    };
+    let metering = async {
+        loop {
+            sleep(4 * POLL_INTERVAL).await;
+            device::send_reading(world.clone(), clone.clone(), false).await;
+        }
+    };
+    let deciding = async {
+        sleep(length).await;
+        check::eventually(world, "clone", async || {
+            let sites = world.server.node().map(|node| node.operator().known_sites()).unwrap_or_default();
+            let is_reported =
+                sites.iter().any(|site| Some(site.id) == original.id() && !site.clones.is_empty());
+            match is_member(world, original) {
+                true => (!is_reported).then(|| format!("the clone of {} is not reported", original.name)),
+                false => Some(format!("the original of {} has not got its site back", original.name)),
+            }
+        })
+        .await;
+        let decided_at = now();
+        sleep(length).await;
+        if admitted_until.get() > Some(decided_at) {
+            world.fail("clone", &format!("the refused clone of {} has become a member", original.name));
+        }
+    };
+    tokio::select! {
+        () = watching => {}
+        () = metering => {}
+        () = deciding => {}
+    }
+    clone.destroy();
+    record_end(
+        world,
+        &clone,
+        since,
+        admitted_until.get().filter(|_| !world.has_bug(PlantedBug::AdmitClones)),
+    );
+    Some(())
+}
+
+/// Returns whether the server lists the current process of `board`, which shares its id with its clones.
+fn is_member(world: &World, board: &Host) -> bool {
+    let Some((server, node)) = world.server.node().zip(board.node()) else { return false };
+    let instance_at = |viewer: &macula::Node| {
+        viewer.members().iter().find(|member| member.id() == node.node_id()).map(|member| member.instance)
+    };
+    instance_at(&server).is_some_and(|instance| Some(instance) == instance_at(&node))
+}
+
+/// Records a clone that has run from `since` on. While its original is away, it cannot be told from a card that has moved.
+fn record_end(world: &World, clone: &Host, since: Duration, admitted_until: Option<Duration>) {
+    let mut traffic = world.traffic.borrow_mut();
+    match admitted_until {
+        Some(_) => world.count(&format!("{ALLOWED} an absent original: clones that were admitted"), 1),
+        None => traffic.refused_boards.push(clone.number),
+    }
+    traffic.ends.push(BoardEnd {
+        site: clone.site,
+        board: clone.number,
+        since,
+        at: admitted_until.map_or(since, |until| until + POLL_INTERVAL),
+        lost_commands: if admitted_until.is_some() { usize::MAX } else { 0 },
+        loses_readings_from: Duration::ZERO,
+    });
+}
