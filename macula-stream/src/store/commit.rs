@@ -78,7 +78,7 @@ impl Ledger {
             self.release_held();
         }
         if is_synced {
-            self.begin_sync();
+            self.synced_queues.begin_sync(&self.state);
         }
         let writes = mem::take(&mut self.buffer.writes);
         let mark = self.buffer.logged;

@@ -109,9 +109,9 @@ impl Ledger {
                 unlogged_finals.push(*id);
             }
         }
-        let mut ledger = Self {
+        Self {
             buffer: Buffer::new(state.last_index),
-            synced_queues: SyncedQueues::default(),
+            synced_queues: SyncedQueues::recovered(&state),
             held: HeldEntries::default(),
             last_unheld: state.last_index,
             disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
@@ -135,10 +135,7 @@ impl Ledger {
             additions: None,
             recent_ids,
             metrics,
-        };
-        ledger.begin_sync();
-        ledger.synced_queues.end_sync();
-        ledger
+        }
     }
 
     pub(crate) fn reader(&self, id: ReaderId) -> Option<&Reader> {
@@ -592,6 +589,16 @@ impl Ledger {
     /// Returns the index of the last entry that is on disk.
     pub(crate) const fn synced_index(&self) -> u64 {
         self.buffer.synced.index
+    }
+
+    /// Returns the ordinal of the last entry that the proxy would get after a power cut, or 0.
+    pub(crate) fn repeatable_for_proxy(&self) -> u64 {
+        self.synced_queues.proxy_tail()
+    }
+
+    /// Returns whether a power cut would undo acknowledgements of a group.
+    pub(crate) fn may_repeat(&self, id: ReaderId) -> bool {
+        self.reader(id).is_some_and(|reader| self.synced_queues.is_behind(id, reader.progress.cursor.ordinal))
     }
 
     /// Returns whether producers should wait for the disk to catch up.

@@ -2,8 +2,7 @@
 //!
 //! Their later messages may [never be written](super::held), and would not be repeated with them.
 
-use super::ledger::Ledger;
-use super::record::ReaderId;
+use super::record::{ReaderId, State};
 
 /// The queues of the proxy and of groups that are not empty on the disk.
 #[derive(Default)]
@@ -22,24 +21,21 @@ struct SyncedQueue {
 }
 
 impl SyncedQueues {
-    /// Records that the sync has succeeded.
-    pub(super) fn end_sync(&mut self) {
-        self.synced = std::mem::take(&mut self.syncing);
+    /// Returns the queues of a state that was read from the disk.
+    pub(super) fn recovered(state: &State) -> Self {
+        let mut queues = Self::default();
+        queues.begin_sync(state);
+        queues.end_sync();
+        queues
     }
 
-    fn iter(&self) -> impl Iterator<Item = &SyncedQueue> {
-        self.synced.iter().chain(&self.syncing)
-    }
-}
-
-impl Ledger {
-    /// Records that the present state is about to be synced.
-    pub(super) fn begin_sync(&mut self) {
-        self.synced_queues.syncing.clear();
-        for (id, reader) in &self.state.readers {
+    /// Records that `state` is about to be synced.
+    pub(super) fn begin_sync(&mut self, state: &State) {
+        self.syncing.clear();
+        for (id, reader) in &state.readers {
             let destination = &reader.destination;
             if destination.is_local() && !destination.awaits_sync() && !reader.is_drained() {
-                self.synced_queues.syncing.push(SyncedQueue {
+                self.syncing.push(SyncedQueue {
                     reader: *id,
                     is_group: !destination.group.is_empty(),
                     cursor: reader.progress.cursor.ordinal,
@@ -49,14 +45,22 @@ impl Ledger {
         }
     }
 
-    /// Returns the ordinal of the last entry that the proxy would get after a power cut, or 0.
-    pub(crate) fn repeatable_for_proxy(&self) -> u64 {
-        self.synced_queues.iter().filter(|queue| !queue.is_group).map(|queue| queue.tail).max().unwrap_or(0)
+    /// Records that the sync has succeeded.
+    pub(super) fn end_sync(&mut self) {
+        self.synced = std::mem::take(&mut self.syncing);
     }
 
-    /// Returns whether a power cut would undo acknowledgements of a group.
-    pub(crate) fn may_repeat(&self, id: ReaderId) -> bool {
-        let Some(cursor) = self.reader(id).map(|reader| reader.progress.cursor.ordinal) else { return false };
-        self.synced_queues.iter().any(|queue| queue.reader == id && queue.cursor < cursor)
+    /// Returns the ordinal of the proxy's last entry, or 0.
+    pub(super) fn proxy_tail(&self) -> u64 {
+        self.iter().filter(|queue| !queue.is_group).map(|queue| queue.tail).max().unwrap_or(0)
+    }
+
+    /// Returns whether a reader has a queue here that begins before the ordinal `cursor`.
+    pub(super) fn is_behind(&self, id: ReaderId, cursor: u64) -> bool {
+        self.iter().any(|queue| queue.reader == id && queue.cursor < cursor)
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &SyncedQueue> {
+        self.synced.iter().chain(&self.syncing)
     }
 }
