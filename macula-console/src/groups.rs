@@ -271,13 +271,15 @@ pub(crate) async fn campaign(
             tokio::select! {
                 biased;
                 () = election.resigned() => {
-                    let _ = send(&lines, &ElectionEvent::Resigned).await;
+                    // A node that stops ends the stream without an event, which the client reports as a failure.
+                    if !down.is_cancelled() {
+                        let _ = send(&lines, &ElectionEvent::Resigned).await;
+                    }
                     // Do not resign again: a new candidacy would belong to another client.
                     return;
                 }
                 _ = right.guard(&lines, stream_views(&election, &lines, me)) => {}
                 () = lines.closed() => {}
-                () = down.cancelled() => {}
             }
         }
         if let Err(error) = election.resign().await {

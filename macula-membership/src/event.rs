@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use macula_proto::erase::{FutureSlot, boxed};
 use tokio::sync::broadcast;
+use tokio::task::coop::consume_budget;
 use tokio_util::sync::CancellationToken;
 
 use crate::Member;
@@ -88,6 +89,8 @@ impl EventReceiver {
     /// # Errors
     /// [`EventError`]; after [`EventError::Lagged`] more events may follow.
     pub async fn recv(&mut self) -> Result<Event, EventError> {
+        // A loop that ignores errors must still yield once the receiver has ended.
+        consume_budget().await;
         match self.closed.run_until_cancelled(self.events.recv()).await {
             Some(Ok(event)) => Ok(event),
             Some(Err(broadcast::error::RecvError::Lagged(lost))) => Err(EventError::Lagged(lost)),

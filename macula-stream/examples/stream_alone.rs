@@ -71,7 +71,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let (meter, meter_transport) = start(data.path().join("meter"))?;
     meter_transport.connect(Target::Contact(server_transport.local())).await?;
-    meter.caught_up(TIMEOUT).await;
+    // Gossip would also bring the subscription, but only after this reading.
+    meter.learn_from(server_transport.local().id).await;
     let reading = Outgoing {
         realm: &realm,
         topic: &"meter.kitchen".parse()?,

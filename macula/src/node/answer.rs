@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use macula_transport::runtime::enter_if_none;
 use parking_lot::Mutex;
+use tokio::task::coop::consume_budget;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{BoxFuture, Error, Node};
@@ -52,7 +53,11 @@ impl<T: Send + 'static> Answer<T> {
             match node.inner.closed.run_until_cancelled(running).await {
                 Some(Ok(())) => answer.lock().take().expect("the task stores its result before it ends"),
                 Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                Some(Err(_)) | None => Err(Error::Closed),
+                Some(Err(_)) | None => {
+                    // A loop that retries must still yield, or it would block its runtime.
+                    consume_budget().await;
+                    Err(Error::Closed)
+                }
             }
         })
     }

@@ -1,11 +1,11 @@
-//! Stops a node, gracefully or because its last handle was dropped.
+//! Graceful shutdown of a node.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use macula_proto::erase::{BoxFuture, boxed};
 use macula_proto::report;
 
+use super::lifetime::{RELEASE_TIMEOUT, close, release};
 use crate::Node;
 use crate::supervisor::Shutdown;
 
@@ -19,9 +19,6 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for connections to flush and close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(7);
-
-/// Time allowed for tasks to stop when a node is dropped without a shutdown.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the shutdown stages in order, each with a deadline. A concurrent caller waits for the first.
 pub(crate) async fn shutdown(node: &Node) {
@@ -97,7 +94,7 @@ pub(crate) async fn shutdown(node: &Node) {
             }
             tasks.stop(STAGE_TIMEOUT).await;
         })
-        .stage("release", CLOSE_TIMEOUT, release(node))
+        .stage("release", RELEASE_TIMEOUT, release(node))
         .run()
         .await;
     let messages: u64 = node.operator().undelivered().iter().map(|undelivered| undelivered.messages).sum();
@@ -106,83 +103,4 @@ pub(crate) async fn shutdown(node: &Node) {
     }
     report!(inner.core.events, Info, "node_stopped", "shut down");
     close(node);
-}
-
-/// Returns a future that completes once the node is closed, and that stops it if its last handle is dropped.
-///
-/// The node is also closed if the future is dropped, which happens when the node's runtime ends.
-pub(super) fn watch_lifetime(node: &Node) -> BoxFuture<'static, ()> {
-    let guard = CloseOnDrop(Node { _lifetime: None, inner: node.inner.clone() });
-    boxed(async move {
-        let inner = &guard.0.inner;
-        if inner.closed.run_until_cancelled(inner.dropped.cancelled()).await.is_some() {
-            stop(&guard.0).await;
-        }
-        drop(guard);
-    })
-}
-
-struct CloseOnDrop(Node);
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        close(&self.0);
-    }
-}
-
-/// Stops all tasks at once, without leaving the mesh or handing anything over.
-async fn stop(node: &Node) {
-    let inner = &node.inner;
-    let _first = inner.shutdown.lock().await;
-    if inner.closed.is_cancelled() {
-        return;
-    }
-    inner.core.is_forwarding_stopped.send_replace(true);
-    let services = async {
-        let gateway = inner.gateway.get().map(|gateway| gateway.close());
-        let plugins = inner.plugins.get().map(|plugins| plugins.close());
-        for closing in gateway.into_iter().chain(plugins) {
-            closing.await;
-        }
-    };
-    Shutdown::new()
-        .stage("stop", STAGE_TIMEOUT, async {
-            tokio::join!(services, inner.supervisor.stop(STOP_TIMEOUT));
-        })
-        .stage("release", CLOSE_TIMEOUT, release(node))
-        .run()
-        .await;
-    close(node);
-}
-
-/// Frees the port and the data directory, because the application may start a new node while it still holds handles of
-/// this one. If the disk hangs, the directory stays locked.
-fn release(node: &Node) -> BoxFuture<'_, ()> {
-    let inner = &node.inner;
-    boxed(async move {
-        release_socket(node);
-        inner.core.durable.close().await;
-        inner.groups.close_stores().await;
-        if let Some(data) = &inner.data {
-            data.unlock();
-        }
-    })
-}
-
-fn release_socket(node: &Node) {
-    if let Some(quic) = node.inner.core.transport.as_quic() {
-        quic.release_socket();
-    }
-}
-
-/// Ends all handles, even if the tasks that normally do so have not run to their end.
-fn close(node: &Node) {
-    let inner = &node.inner;
-    release_socket(node);
-    inner.core.pubsub.close();
-    inner.core.rpc.close();
-    inner.core.durable.abort();
-    inner.discovery.close();
-    inner.admin.close();
-    inner.closed.cancel();
 }

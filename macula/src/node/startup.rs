@@ -58,7 +58,6 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::options::StartOptions;
-use super::shutdown::watch_lifetime;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
 use crate::config::{Config, ConfigLedger, Origin};
 use crate::data_dir::upgrade::is_confirmed;
@@ -67,7 +66,7 @@ use crate::layers::{self, LayerError, TransportContext};
 use crate::node::Inner;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, CoreConfig, Environment, task};
-use crate::node::lifetime::AdminSocket;
+use crate::node::lifetime::{AdminSocket, watch_lifetime};
 use crate::node::restart::{blame_saved_values, open_ledger};
 use crate::node::start_time::StartTime;
 use crate::node::wiring::authorization::Authorization;

@@ -233,3 +233,23 @@ fn handles_end_with_the_runtime_of_their_node() {
         node.shutdown().await;
     }));
 }
+
+#[tokio::test]
+async fn loops_that_ignore_the_end_do_not_block_their_runtime() {
+    let node = loopback().start().await.unwrap();
+    let mut events = node.member_events();
+    node.shutdown().await;
+    let receiving = async {
+        for _ in 0..10_000 {
+            let _ = events.recv().await;
+        }
+    };
+    assert!(receiving.now_or_never().is_none());
+    tokio::task::yield_now().await;
+    let subscribing = async {
+        for _ in 0..10_000 {
+            drop(node.subscribe("news").await);
+        }
+    };
+    assert!(subscribing.now_or_never().is_none());
+}
