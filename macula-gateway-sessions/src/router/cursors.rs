@@ -58,6 +58,10 @@ impl Cursors {
 
     /// Records a durable copy, and returns how it has arrived, unless it is a plain duplicate.
     pub(super) fn take_durable(&mut self, publisher: NodeId, position: OutboxPosition) -> Option<Arrival> {
+        // An adopted copy from an earlier run moves the cursor back, after which no further durable copy may come.
+        if self.own_ignored.is_some_and(|ignored| self.has_passed(&publisher, ignored)) {
+            self.own_ignored = None;
+        }
         let is_next = position.copy != DurableCopy::REPEATED && !self.has_passed(&publisher, position);
         if position.copy.is_adopted() {
             // More of that backlog may follow, which no live copy must overtake.
@@ -98,6 +102,17 @@ mod tests {
         assert!(
             !cursors.is_next(&publisher, position(2, 11)) && !cursors.has_passed(&publisher, position(2, 8))
         );
+    }
+
+    #[test]
+    fn a_routed_own_message_is_not_awaited_again_after_a_copy_from_an_earlier_run() {
+        let me = NodeId::try_from(&[1; 32][..]).unwrap();
+        let own = OutboxPosition { run: 2, sequence: 9, copy: DurableCopy::Queued(9) };
+        let mut cursors = Cursors { own_ignored: Some(own), ..Cursors::default() };
+        assert!(cursors.awaits_own(&me));
+        cursors.take_durable(me, own);
+        cursors.take_durable(me, OutboxPosition { run: 1, sequence: 3, copy: DurableCopy::INHERITED });
+        assert!(!cursors.awaits_own(&me));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub(super) async fn rename(world: &World, board: &Host, new: String) -> Option<(
         let names = (old.clone(), new.clone());
         match world.server.run(move |node, _| node.operator().mesh().rename_site(&names.0, &names.1)).await {
             Some(Ok(_)) => break,
+            // A power cut can make the server forget the release of a site that it has only just met.
+            Some(Err(error)) if error.to_string().contains("is unknown until") => {}
             Some(Err(error)) => world.fail("name", &format!("the server has not renamed {old}: {error}")),
             None => {}
         }
