@@ -202,12 +202,11 @@ impl Node {
     pub(crate) fn from_inner(inner: Inner) -> Self {
         let inner = Opaque::new(inner);
         let node = Self { _lifetime: Some(LifetimeGuard::of(&inner)), inner };
-        node.answer_site_queries();
-        node.order_replacements();
+        node.serve_sites();
         node.offer_services();
         node.resume_trial();
         node.enrol_in_background();
-        node.follow_renaming();
+        renaming::spawn(&node);
         node.start_reporting();
         node.start_monitoring();
         node

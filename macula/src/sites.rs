@@ -120,6 +120,14 @@ impl BacklogSize {
     }
 }
 
+impl crate::Node {
+    /// Connects the layers of a new node to this module.
+    pub(crate) fn serve_sites(&self) {
+        query::answer_site_queries(self);
+        retire::order_replacements(self);
+    }
+}
+
 /// The list of sites.
 impl Operator<'_> {
     /// Asks the live sites for their status, and lists all sites, sorted by label. Takes at most 8 s.

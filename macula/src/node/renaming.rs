@@ -16,12 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for which changes of certificates are collected.
 const REVIEW_DELAY: Duration = Duration::from_millis(200);
 
-impl Node {
-    pub(super) fn follow_renaming(&self) {
-        self.inner
-            .runtime
-            .spawn(boxed(self.closed().run_until_cancelled_owned(boxed(run(self.downgrade())))));
-    }
+pub(super) fn spawn(node: &Node) {
+    node.inner.runtime.spawn(boxed(node.closed().run_until_cancelled_owned(boxed(run(node.downgrade())))));
 }
 
 async fn run(weak: WeakNode) {

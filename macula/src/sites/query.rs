@@ -147,18 +147,15 @@ async fn request(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<wire::S
     }
 }
 
-impl Node {
-    /// Starts answering the status queries of other nodes.
-    pub(crate) fn answer_site_queries(&self) {
-        let node = self.downgrade();
-        self.inner.core.site_queries.get_or_init(|| {
-            Arc::new(move |from: NodeId, first: Frame, tx: AnyTx, _: AnyRx| -> BoxFuture<'static, ()> {
-                let told =
-                    node.upgrade().ok_or(ResetCode::OVERLOADED).and_then(|it| answer(&it, from, &first));
-                Box::pin(respond(told, tx))
-            })
-        });
-    }
+/// Starts answering the status queries of other nodes.
+pub(super) fn answer_site_queries(node: &Node) {
+    let weak = node.downgrade();
+    node.inner.core.site_queries.get_or_init(|| {
+        Arc::new(move |from: NodeId, first: Frame, tx: AnyTx, _: AnyRx| -> BoxFuture<'static, ()> {
+            let told = weak.upgrade().ok_or(ResetCode::OVERLOADED).and_then(|it| answer(&it, from, &first));
+            Box::pin(respond(told, tx))
+        })
+    });
 }
 
 async fn respond(told: Result<wire::SiteTold, ResetCode>, mut tx: AnyTx) {
