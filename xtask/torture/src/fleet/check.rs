@@ -277,7 +277,8 @@ fn check_site(world: &World, revision: Revision, site: &SiteRollout, board: &Hos
     if site.state == SettingsState::Refused {
         world.fail("status", &format!("{name} has refused its settings: {:?}", site.problem));
     }
-    let Some(node) = board.node().filter(|_| site.state == SettingsState::Current) else { return };
+    let is_current = site.state == SettingsState::Current && !board.is_impersonated.get();
+    let Some(node) = board.node().filter(|_| is_current) else { return };
     for (key, expected) in revision.settings() {
         let entry = node.operator().get_config(key).expect("the key exists");
         let actual = (entry.origin != Origin::Default).then(|| entry.value.to_string());

@@ -39,6 +39,8 @@ pub(super) struct Host {
     pub(super) number: u16,
     /// The clients that have had a session with their subscription here.
     pub(super) subscribers: RefCell<BTreeSet<Receiver>>,
+    /// Whether the server's reports about this board may describe a clone that it has admitted.
+    pub(super) is_impersonated: Cell<bool>,
     /// Counts the memory of the processes that start from now on.
     pub(super) heap: Cell<Option<HeapAccount>>,
     listen: &'static str,

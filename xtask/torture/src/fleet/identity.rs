@@ -68,6 +68,7 @@ pub(super) async fn clone(
             sleep(WATCH_INTERVAL).await;
             if is_member(world, &clone) {
                 admitted_until.set(Some(now()));
+                original.is_impersonated.set(true);
             }
         }
     };
@@ -101,6 +102,7 @@ pub(super) async fn clone(
         () = deciding => {}
     }
     clone.destroy();
+    original.is_impersonated.set(false);
     record_end(
         world,
         &clone,
