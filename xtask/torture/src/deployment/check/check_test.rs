@@ -94,6 +94,21 @@ fn a_duplicate_needs_a_recent_crash_of_its_gateway() {
 }
 
 #[test]
+fn a_lost_disk_excuses_a_duplicate_only_if_its_replica_was_out_of_reach() {
+    let mut history = history(Role::Hub, SHOP, Topic::Reading);
+    history.places.push(Place { site: SHOP, number: 1, has_clock: true });
+    let partner = history.partner(SHOP).unwrap();
+    let again = Delivery { at: at(200), ..history.clients[CONSUMER].deliveries[1].clone() };
+    history.clients[CONSUMER].deliveries.push(again);
+    let mut is_duplicate = |faults: &[_]| violations(&mut history, faults).contains(&Duplicate);
+    let lost = (SHOP, Condition::Destroyed, 150..160);
+    assert!(!is_duplicate(&[lost.clone(), (partner, Condition::Crashed, 100..170)]));
+    assert!(is_duplicate(&[lost.clone(), (partner, Condition::Crashed, 100..105)]));
+    assert!(is_duplicate(&[lost, (VAN, Condition::Crashed, 100..170)]));
+    assert!(is_duplicate(&[(SHOP, Condition::Crashed, 150..160), (partner, Condition::Crashed, 100..170)]));
+}
+
+#[test]
 fn a_message_is_repeated_only_with_those_that_followed_it() {
     let mut history = history(Role::Hub, SHOP, Topic::Reading);
     let [on, off] =

@@ -212,6 +212,14 @@ fn repetition_excuse(
         }
         _ => false,
     });
+    let has_outdated_replica = history.during(client.host, previous..delivery.at).any(|it| {
+        it.condition == Condition::Destroyed && history.stay_apart(client.host, previous..it.period.start)
+    });
+    if has_outdated_replica && client.role.uses_mqtt() {
+        return Some(
+            "a replica that was out of reach until the disk was lost (docs/reference/failures.md#lost-disks)",
+        );
+    }
     let is_new_disk = history.had(client.host, message.sent[0]..delivery.at, Condition::loses_disk);
     if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
         return Some(
