@@ -55,7 +55,20 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             false => shared.query(store, pattern, true).await,
         };
         let mut is_complete = found.failed == 0;
-        for (topic, claim) in inner.retainer.open_values(shared, scope.realm(), found.values).await {
+        let mut claims = Vec::new();
+        let mut others = Vec::new();
+        for value in found.values {
+            if store == scope.realm() || shared.reader.publisher(&value.bytes) != Some(inner.core.me) {
+                others.push(value);
+            } else if let Ok(claim) =
+                shared.reader.unauthorized_claim(scope.realm(), &value.topic, &value.bytes, value.is_proven)
+            {
+                // This node may have no right to the prefix that it has used before it enrolled.
+                claims.push((value.topic, claim.at(inner.retainer.time())));
+            }
+        }
+        claims.extend(inner.retainer.open_values(shared, scope.realm(), others).await);
+        for (topic, claim) in claims {
             // A moved value is as new as the tombstone that it leaves, so it survives a repeated move and a move back.
             let is_moved = is_move && claim.value.is_some();
             let at = UnixMillis(claim.mark().at.0 + u64::from(is_moved));

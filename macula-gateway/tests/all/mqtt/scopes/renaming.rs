@@ -129,7 +129,9 @@ async fn an_offline_site_keeps_everything_through_two_renamings() {
     drop(subscriber(&van, persistent("lamp"), "z/lamp/set").await);
     drop(subscriber(&van, persistent("worker"), "$share/pool/z/job/set").await);
     publish(&van, RETAIN, &["z/meter 1", "home/door open"]).await;
-    drop(subscriber(&fleet.server, persistent("archive"), "sites/+/z/meter").await);
+    let mut archive = subscriber(&fleet.server, persistent("archive"), "sites/+/z/meter").await;
+    assert_eq!(received(&mut archive).await, ["sites/van/z/meter 1"]);
+    drop(archive);
     sleep(MINUTE).await;
 
     set_uplink(&lan, false).await;
