@@ -245,7 +245,10 @@ impl Router {
 
     /// Returns whether a message is its publisher's first for this board, which may have to follow those for a replaced one.
     fn may_overtake_backlog(&self, position: OutboxPosition) -> bool {
-        position.copy == DurableCopy::Queued(1) && self.node.operator().proxy().is_replacement()
+        let operator = self.node.operator();
+        // A board that has only just failed still counts as another gateway of the scope.
+        let has_other_board = || operator.scope().is_some_and(|scope| scope.members().len() > 1);
+        position.copy == DurableCopy::Queued(1) && (has_other_board() || operator.proxy().is_replacement())
     }
 
     /// Returns whether an expiring message may have been held up in transit, which only its durable copy measures. A wrong
