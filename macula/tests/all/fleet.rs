@@ -288,10 +288,9 @@ async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
     shop.shutdown().await;
     let mut van = fleet.sites.pop().unwrap();
     let id = van.node_id();
-    for (claim, name) in [("SITE1", "site0"), ("Server", "site0"), ("garage", "garage")] {
+    for (router, claim, name) in [(1, "SITE1", "site0"), (2, "Server", "site0"), (3, "garage", "garage")] {
         van.shutdown().await;
-        van = fleet.board_builder(0, claim).await.start().await.unwrap();
-        sleep(SETTLED).await;
+        van = fleet.switch_on(0, router, claim).await;
         let operator = fleet.server.operator();
         let sites = operator.known_sites();
         let listed: Vec<_> = sites.iter().map(|site| (site.label().unwrap(), site.is_server)).collect();
@@ -322,8 +321,8 @@ fn copy_card(from: &std::path::Path, to: &std::path::Path) {
     }
 }
 
-/// Sites whose boards have simulated hardware. The card of board 1 is a copy of that of board 0.
 impl Fleet {
+    /// Enrols board 0 and stops it. Board 1 gets a copy of its card.
     async fn with_cloned_card() -> (Self, macula::NodeId) {
         let fleet = Self::start(0).await;
         let van =
@@ -334,10 +333,12 @@ impl Fleet {
         (fleet, van.node_id())
     }
 
-    async fn switch_on(&self, n: u8) -> Node {
-        let network = self.internet.site(Router::home([198, 51, 100, n + 1].into()));
-        let board = builder(network, &self.data, &format!("node{n}")).listen("192.168.1.2:4000").name("van");
-        let board = board.set("scope.enabled", "true").set("scope.shared", "fleet/#");
+    /// Starts an enrolled card under `name`. Each start needs a new `router`, since the earlier ones keep their addresses.
+    async fn switch_on(&self, n: u8, router: u8, name: &str) -> Node {
+        let network = self.internet.site(Router::home([198, 51, 101 + n, router].into()));
+        let board = builder(network, &self.data, &format!("node{n}")).listen("192.168.1.2:4000").name(name);
+        let board =
+            board.set("scope.enabled", "true").set("scope.shared", "fleet/#").set("scope.export", "meter");
         let node = board.machine(Machine::new("van", &n.to_string())).start().await.unwrap();
         sleep(SETTLED).await;
         node
@@ -345,6 +346,7 @@ impl Fleet {
 
     async fn restart_server(&mut self) {
         self.server.shutdown().await;
+        self.internet.unbind("203.0.113.1:4000".parse().unwrap());
         self.server = builder(self.internet.clone(), &self.data, "server")
             .listen("203.0.113.1:4000")
             .start()
@@ -355,8 +357,8 @@ impl Fleet {
 
     /// Returns the number of the board that is connected to the server.
     fn connected_board(&self) -> Option<u8> {
-        let peer = self.server.operator().peers().pop()?;
-        (0..2).find(|n| peer.remote.ip().to_canonical() == std::net::IpAddr::from([198, 51, 100, n + 1]))
+        let address = self.server.operator().peers().pop()?.remote.ip().to_canonical().to_string();
+        (0..2).find(|n| address.starts_with(&format!("198.51.{}.", 101 + n)))
     }
 }
 
@@ -368,8 +370,8 @@ async fn asks_for_reset(node: &Node) -> bool {
 #[tokio::test(start_paused = true)]
 async fn a_clone_stays_refused_while_the_original_is_off_until_it_is_adopted() {
     let (mut fleet, id) = Fleet::with_cloned_card().await;
-    let van = fleet.switch_on(0).await;
-    let clone = fleet.switch_on(1).await;
+    let van = fleet.switch_on(0, 1, "van").await;
+    let clone = fleet.switch_on(1, 1, "van").await;
     assert!(
         asks_for_reset(&fleet.server).await && asks_for_reset(&clone).await && !asks_for_reset(&van).await
     );
@@ -386,18 +388,18 @@ async fn a_clone_stays_refused_while_the_original_is_off_until_it_is_adopted() {
     fleet.restart_server().await;
     assert_eq!(fleet.connected_board(), Some(1));
     assert!(!asks_for_reset(&fleet.server).await && !asks_for_reset(&clone).await);
-    let van = fleet.switch_on(0).await;
+    let van = fleet.switch_on(0, 2, "van").await;
     assert_eq!((fleet.connected_board(), asks_for_reset(&van).await), (Some(1), true));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_moved_card_works_without_a_warning_and_yields_if_its_original_returns() {
     let (mut fleet, _) = Fleet::with_cloned_card().await;
-    let clone = fleet.switch_on(1).await;
+    let clone = fleet.switch_on(1, 1, "van").await;
     assert_eq!((fleet.connected_board(), asks_for_reset(&fleet.server).await), (Some(1), false));
 
     fleet.restart_server().await;
-    let van = fleet.switch_on(0).await;
+    let van = fleet.switch_on(0, 1, "van").await;
     assert_eq!((fleet.connected_board(), asks_for_reset(&fleet.server).await), (Some(0), true));
     assert!(fleet.server.operator().known_sites()[1].clones[0].served.is_some());
     let mut readings = fleet.server.subscribe("sites.van.#").await.unwrap();
@@ -405,7 +407,7 @@ async fn a_moved_card_works_without_a_warning_and_yields_if_its_original_returns
     for (board, payload) in [(&clone, "of the clone"), (&van, "of the van")] {
         let _ = board.publish("sites.van.meter", payload).await;
     }
-    assert_eq!(&readings.recv().await.unwrap().payload[..], b"of the van");
+    assert_eq!(&timeout(SETTLED, readings.recv()).await.unwrap().unwrap().payload[..], b"of the van");
 
     clone.shutdown().await;
     sleep(4 * SETTLED).await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
-use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, UnixMillis, report};
+use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, Timestamp, UnixMillis, report};
 use macula_transport::file::{JournaledFile, load_or_quarantine};
 use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Arrival, BoardVerdict, Transport as _};
@@ -132,7 +132,7 @@ impl SiteKeeper {
         let mut roster = self.roster.lock();
         let Some(succession) = roster.succession_mut(peer) else { return BoardVerdict::Undecided };
         let address = address.map(|address| address.ip().to_canonical());
-        let (verdict, change) = succession.judge(board, address, rival, self.clock.unix());
+        let (verdict, change) = succession.judge(board, address, rival, self.now(), self.clock.unix());
         let Some(change) = change else { return verdict };
         roster.mark_unsaved(
             &peer,
@@ -168,8 +168,8 @@ impl SiteKeeper {
     }
 
     /// Returns the time by which clones count as active.
-    pub(crate) fn now(&self) -> UnixMillis {
-        self.clock.unix()
+    pub(crate) fn now(&self) -> Timestamp {
+        self.clock.now()
     }
 
     /// Makes a site's clone its board, and saves that.

@@ -8,8 +8,9 @@
 //! | again after its card had moved | the original, and its successors are clones |
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use macula_proto::UnixMillis;
+use macula_proto::{Timestamp, UnixMillis};
 use macula_transport::{Board, BoardVerdict};
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 const BOARDS_MAX: usize = 32;
 
 /// Time for which a clone is reported after its last attempt. A running one tries at least once a minute.
-const REPORTED_MS: u64 = 3 * 60_000;
+const REPORTED_FOR: Duration = Duration::from_mins(3);
 
 /// A board that has a site's key, but is not the site's board.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +67,9 @@ struct Epoch {
     at_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     served_ms: Option<(u64, u64)>,
+    /// A clone's last attempt since this node's start, by a clock that cannot be set.
+    #[serde(skip)]
+    attempted: Option<Timestamp>,
 }
 
 impl Succession {
@@ -79,7 +83,8 @@ impl Succession {
         board: &Board,
         address: Option<IpAddr>,
         rival: Option<&Board>,
-        now: UnixMillis,
+        now: Timestamp,
+        date: UnixMillis,
     ) -> (BoardVerdict, Option<Change>) {
         let host_name = board.host_name.clone();
         let arrived = Epoch {
@@ -87,8 +92,9 @@ impl Succession {
             hardware: Some(board.hardware),
             host_name,
             address,
-            at_ms: now.0,
+            at_ms: date.0,
             served_ms: None,
+            attempted: Some(now),
         };
         if arrived.id.is_none() || rival.is_some_and(|rival| rival.epoch() == arrived.id) {
             let change = rival.and_then(|_| self.note_clone(Epoch { id: None, ..arrived }));
@@ -128,7 +134,7 @@ impl Succession {
         // A board from which this one was copied may yet return.
         for id in board.lineage.iter().copied().filter(|id| Some(*id) != arrived.id) {
             if is_in(&self.boards, id).is_none() && is_in(&self.clones, id).is_none() {
-                push(&mut self.boards, Epoch { id: Some(id), at_ms: now.0, ..Epoch::default() });
+                push(&mut self.boards, Epoch { id: Some(id), at_ms: date.0, ..Epoch::default() });
             }
         }
         push(&mut self.boards, arrived);
@@ -136,12 +142,12 @@ impl Succession {
     }
 
     /// Returns the clones that have lately tried to connect.
-    pub(crate) fn active_clones(&self, now: UnixMillis) -> Vec<ClonedBoard> {
+    pub(crate) fn active_clones(&self, now: Timestamp) -> Vec<ClonedBoard> {
         self.clones.iter().filter(|clone| clone.is_active(now)).map(Epoch::describe).collect()
     }
 
     /// Makes the only active clone the site's board, and the earlier boards its clones.
-    pub(crate) fn adopt(&mut self, now: UnixMillis) -> Result<ClonedBoard, &'static str> {
+    pub(crate) fn adopt(&mut self, now: Timestamp) -> Result<ClonedBoard, &'static str> {
         let mut active =
             self.clones.iter().enumerate().filter(|(_, it)| it.id.is_some() && it.is_active(now));
         let (at, _) =
@@ -152,9 +158,9 @@ impl Succession {
         let adopted = self.clones.remove(at);
         let described = adopted.describe();
         for earlier in std::mem::take(&mut self.boards) {
-            push(&mut self.clones, Epoch { at_ms: 0, ..earlier });
+            push(&mut self.clones, Epoch { attempted: None, ..earlier });
         }
-        self.boards.push(Epoch { at_ms: now.0, served_ms: None, ..adopted });
+        self.boards.push(Epoch { served_ms: None, ..adopted });
         Ok(described)
     }
 
@@ -165,13 +171,17 @@ impl Succession {
             change = change.or(Some(Change::Recorded));
             // On the same hardware, a later epoch was merely undone by an earlier image of the card.
             if later.hardware != arrived.hardware || rival.is_some_and(|rival| rival.epoch() == later.id) {
-                let clone =
-                    Epoch { at_ms: arrived.at_ms, served_ms: Some((later.at_ms, arrived.at_ms)), ..later };
+                let clone = Epoch {
+                    at_ms: arrived.at_ms,
+                    attempted: arrived.attempted,
+                    served_ms: Some((later.at_ms, arrived.at_ms)),
+                    ..later
+                };
                 // Of several epochs, only the last can still be running.
                 if let Some(previous) =
                     self.clones.last_mut().filter(|_| matches!(change, Some(Change::Cloned(_))))
                 {
-                    previous.at_ms = 0;
+                    previous.attempted = None;
                 }
                 change = Some(Change::Cloned(clone.describe()));
                 push(&mut self.clones, clone);
@@ -192,7 +202,7 @@ impl Succession {
     fn note_clone(&mut self, mut clone: Epoch) -> Option<Change> {
         let known =
             self.clones.iter().position(|known| known.id == clone.id).map(|at| self.clones.remove(at));
-        let was_active = known.as_ref().is_some_and(|known| known.is_active(UnixMillis(clone.at_ms)));
+        let was_active = known.as_ref().zip(clone.attempted).is_some_and(|(known, now)| known.is_active(now));
         if let Some(known) = known {
             clone.address = clone.address.or(known.address);
             clone.served_ms = known.served_ms;
@@ -211,8 +221,8 @@ fn push(epochs: &mut Vec<Epoch>, epoch: Epoch) {
 }
 
 impl Epoch {
-    const fn is_active(&self, now: UnixMillis) -> bool {
-        self.at_ms.abs_diff(now.0) < REPORTED_MS
+    fn is_active(&self, now: Timestamp) -> bool {
+        self.attempted.is_some_and(|at| now.since(at) < REPORTED_FOR)
     }
 
     fn describe(&self) -> ClonedBoard {
@@ -245,7 +255,7 @@ mod tests {
 
     use super::*;
 
-    const NOW: UnixMillis = UnixMillis(1 << 40);
+    const NOW: Timestamp = Timestamp::ZERO;
 
     fn board(lineage: &[u64], hardware: u64, host_name: &str) -> Board {
         let mut board = Board::default();
@@ -258,7 +268,10 @@ mod tests {
     /// Returns the verdict on each board and its rival, and the number of clones that are then reported.
     fn replay(arrivals: &[(&Board, Option<&Board>)]) -> (Vec<BoardVerdict>, usize) {
         let mut site = Succession::default();
-        let verdicts = arrivals.iter().map(|(board, rival)| site.judge(board, None, *rival, NOW).0).collect();
+        let verdicts = arrivals
+            .iter()
+            .map(|(board, rival)| site.judge(board, None, *rival, NOW, UnixMillis(1)).0)
+            .collect();
         (verdicts, site.active_clones(NOW).len())
     }
 
