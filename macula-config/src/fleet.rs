@@ -391,7 +391,7 @@ mod tests {
             ("[site.'van-*']", "not the name"),
             ("[group.vans]", "needs a list"),
         ] {
-            let error = FleetFile::parse("f", &format!("[all]\n\n{line}\n")).err().expect(line).to_string();
+            let error = FleetFile::parse("f", &format!("[all]\n\n{line}\n")).expect_err(line).to_string();
             assert!(
                 error.starts_with("f:3: ") && error.contains(cause) && !error.contains("secret"),
                 "{error}"

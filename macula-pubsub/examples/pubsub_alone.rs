@@ -3,6 +3,8 @@
 //! Run it with `cargo run -p macula-pubsub --example pubsub_alone`. Nodes in different processes need a shared
 //! directory, such as the Kademlia of `macula-dht`.
 
+#![expect(clippy::disallowed_methods, reason = "the program supplies the layer's randomness")]
+
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;

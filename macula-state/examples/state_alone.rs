@@ -2,6 +2,8 @@
 //!
 //! Run it with `cargo run -p macula-state --example state_alone`.
 
+#![expect(clippy::disallowed_methods, reason = "the program supplies the layer's randomness")]
+
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;

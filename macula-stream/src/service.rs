@@ -369,8 +369,8 @@ impl<T: Transport> Durable<T> {
 
     /// Sets the function that returns the board which a node is about to replace. The messages for that node's proxy then
     /// wait until it has adopted the old board's backlog, or for five minutes. Only the first call has an effect.
-    pub fn set_predecessors(&self, lookup: Box<dyn Fn(&NodeId) -> Option<NodeId> + Send + Sync>) {
-        let _ = self.shared.predecessor_of.set(lookup);
+    pub fn set_predecessors(&self, lookup: impl Fn(&NodeId) -> Option<NodeId> + Send + Sync + 'static) {
+        let _ = self.shared.predecessor_of.set(Box::new(lookup));
     }
 
     /// Makes other nodes keep their further messages for this node's proxy for `duration`.

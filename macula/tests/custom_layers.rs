@@ -72,7 +72,7 @@ async fn node_in_memory_works_under_paused_time() {
     assert!(guard.is_held(), "the lease should have been renewed");
     network.crash(second.node_id());
     timeout(TIMEOUT, guard.lost()).await.unwrap();
-    first.lock("oven").unwrap().acquire(TIMEOUT).await.unwrap();
+    drop(first.lock("oven").unwrap().acquire(TIMEOUT).await.unwrap());
     first.shutdown().await;
 }
 

@@ -354,7 +354,7 @@ async fn lock_is_fair_and_released_with_its_session() {
     assert!(shared.is_held() && also.is_held());
     shared.release().await.unwrap();
     also.release().await.unwrap();
-    mesh.lock(2).try_lock(LockMode::Exclusive).await.unwrap();
+    drop(mesh.lock(2).try_lock(LockMode::Exclusive).await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]

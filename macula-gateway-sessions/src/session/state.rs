@@ -801,7 +801,7 @@ impl SessionState {
             match (&self.stored.writer, done) {
                 (Some(writer), Some(done)) => writer.done(number, done),
                 (Some(writer), None) => {
-                    writer.acknowledged(delivery, is_in_outbox, &mut self.stored.repeatable)
+                    writer.acknowledged(delivery, is_in_outbox, &mut self.stored.repeatable);
                 }
                 (None, _) => {}
             }

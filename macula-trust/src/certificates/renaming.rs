@@ -138,7 +138,7 @@ impl CertificateManager {
                 "got a certificate with a new name for this site"
             ),
             Err(error) => {
-                tracing::warn!(%error, "could not save the certificate with this site's new name; retrying")
+                tracing::warn!(%error, "could not save the certificate with this site's new name; retrying");
             }
         }
     }

@@ -63,7 +63,7 @@ impl Mesh {
                 update_renamed_sites(&node);
             }
             let events = &node.inner.core.events;
-            for id in renaming.nodes.iter().copied() {
+            for id in &renaming.nodes {
                 report!(events, Info, "site_renamed", "renamed a site", node = id, from = old, to = new);
             }
             node.inner.trust_store.flush().await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use macula_proto::erase::boxed;
-use macula_transport::Claims;
+use macula_transport::{Claims, QuicTransport};
 use macula_trust::policy::{is_renamed, site_names};
 use tokio::time::sleep;
 
@@ -66,7 +66,7 @@ pub(crate) fn waiting_host_name(node: &Node) -> Option<String> {
 
 /// Returns the claims in the certificate that the node presents, and would start with.
 pub(crate) fn own_claims(node: &Node) -> Claims {
-    let identity = node.inner.core.transport.as_quic().map(|quic| quic.identity());
+    let identity = node.inner.core.transport.as_quic().map(QuicTransport::identity);
     identity.and_then(|identity| Claims::of(identity.chain().first()?)).unwrap_or_default()
 }
 

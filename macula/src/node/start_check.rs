@@ -7,18 +7,19 @@ use std::io::ErrorKind;
 use std::net::UdpSocket;
 
 use macula_config::check::invalid;
-use macula_transport::{Claims, Transport as _};
+use macula_transport::{Claims, QuicTransport, Transport as _};
 
 use super::wiring::scope::ScopeMember;
 use crate::Node;
 use crate::config::{Config, ConfigError, ConfigLedger};
+use crate::data_dir::DataDir;
 
 /// Checks that `node` would come back from a restart with `config` and the values that it has saved. Blocks on disk I/O.
 ///
 /// # Errors
 /// Returns the first setting that would stop the start.
 pub fn check_restart(node: &Node, config: &Config) -> Result<(), ConfigError> {
-    let data_dir = node.inner.data.as_ref().map(|data| data.path());
+    let data_dir = node.inner.data.as_ref().map(DataDir::path);
     let ledger = ConfigLedger::open(config.clone(), data_dir)?;
     let mut config = ledger.next.clone();
     config.check_id(node.node_id())?;
@@ -48,7 +49,7 @@ fn obstacles(node: &Node, ledger: &ConfigLedger) -> Vec<ConfigError> {
 }
 
 fn claims(node: &Node) -> Claims {
-    let identity = node.inner.core.transport.as_quic().map(|quic| quic.identity());
+    let identity = node.inner.core.transport.as_quic().map(QuicTransport::identity);
     identity.and_then(|own| own.chain().first().and_then(Claims::of)).unwrap_or_default()
 }
 

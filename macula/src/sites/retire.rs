@@ -142,12 +142,12 @@ impl Operator<'_> {
 /// Keeps this node's messages for a new board behind those for the one that it replaces.
 pub(super) fn order_replacements(node: &Node) {
     let weak = node.downgrade();
-    node.inner.core.durable.set_predecessors(Box::new(move |board| {
+    node.inner.core.durable.set_predecessors(move |board| {
         let node = weak.upgrade()?;
         let mesh = node.operator().mesh();
         let mut marked = mesh.replaced_boards().into_iter();
         marked.find(|(old, name)| old != board && mesh.boards_named(name).contains(board)).map(|(old, _)| old)
-    }));
+    });
 }
 
 fn check_retirable(node: &Node, site: NodeId, forced: bool) -> Result<(), MeshError> {

@@ -126,7 +126,7 @@ impl Uploader {
                     match self.update(server, &inventory, true).await {
                         Ok(uploaded) => self.confirm(&inventory, &uploaded.unwrap_or_default().complete),
                         Err(error) => {
-                            tracing::warn!(%error, "could not hand all sessions over for the next board")
+                            tracing::warn!(%error, "could not hand all sessions over for the next board");
                         }
                     }
                 }

@@ -148,7 +148,7 @@ impl Injection {
             FleetFault::SwapUnmarked => replacement::replace_stopped(world, board, false, pause / 2).await?,
             FleetFault::Overlap => replacement::replace_running(world, board, length).await?,
             FleetFault::Rename => {
-                identity::rename(world, board, format!("renamed-{}", self.fault.number)).await?
+                identity::rename(world, board, format!("renamed-{}", self.fault.number)).await?;
             }
             FleetFault::Clone => identity::clone(world, board, false, length).await?,
             FleetFault::CloneWhileOff => identity::clone(world, board, true, length).await?,
