@@ -95,7 +95,8 @@ pub struct GoAway {
 }
 /// A liveness probe, sent as a datagram. QUIC's acknowledgement is the only response.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Ping {}
+pub struct Ping {
+}
 /// One SWIM datagram: the header of the frame kinds SWIM_PING, SWIM_ACK, SWIM_PING_REQ, SWIM_NACK and
 /// SWIM_GOSSIP. The whole frame has at most 1150 bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -722,7 +723,8 @@ pub struct RetainedIndex {
 
 /// CALLS. Opens a stream of numbered calls.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Calls {}
+pub struct Calls {
+}
 /// NUMBERED_CALL. The frame's payload is the request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NumberedCall {
@@ -794,7 +796,8 @@ pub struct Call {
 }
 /// CALL_PART. The frame's payload is one part of the request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CallPart {}
+pub struct CallPart {
+}
 /// RESULT. The frame's payload is the handler's answer, or one part of its progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallResult {
@@ -1552,7 +1555,8 @@ pub struct LogAppended {
     pub repeated: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ObjectDone {}
+pub struct ObjectDone {
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObjectRefusal {
     #[prost(uint32, tag = "1")]
@@ -2872,7 +2876,8 @@ pub struct PathDialBack {
 }
 /// PATH_RESERVE: asks a relay to keep this connection open while it is idle. Answered by a PathAnswer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PathReserve {}
+pub struct PathReserve {
+}
 /// PATH_PUNCH: starts hole punching, on a relayed or tunnelled connection. The response is also a PathPunch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PathPunch {
