@@ -29,6 +29,9 @@ const FAST_PROBES: usize = 20;
 /// Delay between retries. The first is roughly the duration of a leadership transfer.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 
+/// Number of times that a request follows a new leader without a delay. Nodes with outdated views may name each other.
+const PROMPT_RETRIES_MAX: usize = 4;
+
 /// Gets this node's requests to the leader, wherever that is.
 pub(crate) struct Requester<T: Transport, S: LogStore> {
     agent: Arc<Agent<T, S>>,
@@ -65,6 +68,7 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
     async fn call_with_retries(&self, body: RequestBody, last: &mut Option<String>) -> Result<Reply> {
         let mut pause = BACKOFF.min;
         let mut tried = Vec::new();
+        let mut prompt_retries = 0..PROMPT_RETRIES_MAX;
         // Set once an attempt at a membership change has an unknown outcome. Later replies cannot prove that
         // the attempt had no effect.
         let mut open: Option<String> = None;
@@ -77,17 +81,20 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
             tried.retain(|node| Some(*node) != target);
             tried.extend(target);
             let why = match self.call_once(target, body.clone()).await {
-                // Retry with the new leader immediately.
                 Ok(None) => {
-                    *last = Some("another leader was elected during the request".into());
-                    continue;
+                    let why = "another leader was elected during the request";
+                    if prompt_retries.next().is_some() {
+                        *last = Some(why.into());
+                        continue;
+                    }
+                    why.into()
                 }
                 Ok(Some(reply)) => match self.classify(reply) {
                     NextStep::Answered(reply) => return Ok(reply),
                     NextStep::Refused(error) => return Err(self.refused(error, open)),
                     NextStep::Retry(why) => why,
-                    // Follow the redirect immediately.
-                    NextStep::Redirect => continue,
+                    NextStep::Redirect if prompt_retries.next().is_some() => continue,
+                    NextStep::Redirect => "the contacted nodes name each other as the leader".into(),
                 },
                 Err(CoordinationError::Unavailable { why, .. }) => {
                     if matches!(body, RequestBody::Manage(_)) {
@@ -103,6 +110,7 @@ impl<T: Transport, S: LogStore> Requester<T, S> {
             *last = Some(open.clone().unwrap_or(why));
             tokio::time::sleep(pause).await;
             pause = BACKOFF.after(pause);
+            prompt_retries = 0..PROMPT_RETRIES_MAX;
         }
     }
 
