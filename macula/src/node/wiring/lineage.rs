@@ -84,10 +84,15 @@ impl Card {
         self.host_name = machine.host_name;
         let previous = self.lineage.last().copied().unwrap_or(0);
         let host_name = self.host_name.as_deref().unwrap_or_default();
-        self.lineage.push(digest(&format!("{previous} {} {host_name}", self.hardware)));
+        self.lineage.push(epoch_id(previous, self.hardware, host_name));
         self.lineage.drain(..self.lineage.len().saturating_sub(Board::EPOCHS_MAX));
         true
     }
+}
+
+/// Returns the id of the epoch that follows `previous` on a machine.
+pub(crate) fn epoch_id(previous: u64, hardware: u64, host_name: &str) -> u64 {
+    digest(&format!("{previous} {hardware} {host_name}"))
 }
 
 fn digest(text: &str) -> u64 {

@@ -3,7 +3,7 @@
 //! | A board appears | It is |
 //! |---|---|
 //! | while the site's board responds | a clone, and stays refused while that board is off |
-//! | on other hardware and under another host name, if sites are named after theirs | a clone |
+//! | on other hardware and under a host name that the site's board has not taken, if sites are named after theirs | a clone |
 //! | otherwise, on other hardware | the site's card, which has moved |
 //! | again after its card had moved | the original, and its successors are clones |
 
@@ -13,6 +13,8 @@ use std::time::Duration;
 use macula_proto::{Timestamp, UnixMillis};
 use macula_transport::{Board, BoardVerdict};
 use serde::{Deserialize, Serialize};
+
+use crate::node::wiring::lineage::epoch_id;
 
 /// Maximum number of a site's boards, and of its clones, that are remembered. The oldest is forgotten.
 const BOARDS_MAX: usize = 32;
@@ -96,6 +98,9 @@ impl Succession {
             served_ms: None,
             attempted: Some(now),
         };
+        if arrived.id.is_none() && self.is_clones_address(address) {
+            return (BoardVerdict::Refuse, None);
+        }
         if arrived.id.is_none() || rival.is_some_and(|rival| rival.epoch() == arrived.id) {
             let change = rival.and_then(|_| self.note_clone(Epoch { id: None, ..arrived }));
             return (BoardVerdict::Undecided, change);
@@ -120,9 +125,7 @@ impl Succession {
         if let Some(at) = source.filter(is_same_machine) {
             return (BoardVerdict::Admit, self.return_to(at, arrived, rival));
         }
-        let is_renamed = source.map(|at| &self.boards[at].host_name).is_some_and(|before| {
-            !before.is_empty() && !arrived.host_name.is_empty() && *before != arrived.host_name
-        });
+        let is_renamed = source.is_some_and(|at| self.has_foreign_host_name(board, &self.boards[at]));
         if rival.is_some_and(|rival| rival.epoch().is_some()) || is_renamed {
             return (BoardVerdict::Refuse, self.note_clone(arrived));
         }
@@ -139,6 +142,28 @@ impl Succession {
         }
         push(&mut self.boards, arrived);
         (BoardVerdict::Admit, Some(change))
+    }
+
+    /// Returns whether only a known clone has used `address`, which is all that identifies a board of an earlier release.
+    fn is_clones_address(&self, address: Option<IpAddr>) -> bool {
+        let has_used = |epoch: &Epoch| epoch.id.is_some() && epoch.address == address;
+        address.is_some() && self.clones.iter().any(has_used) && !self.boards.iter().any(has_used)
+    }
+
+    /// Returns whether a board that descends from `source` has a host name which the site's own board has not taken.
+    fn has_foreign_host_name(&self, board: &Board, source: &Epoch) -> bool {
+        let name = &board.host_name;
+        let is_known = |epoch: &Epoch| epoch.host_name == *name;
+        // This node may have missed the change, because it was out of reach or has been restored.
+        let was_taken_before_the_move = source
+            .id
+            .zip(source.hardware)
+            .is_some_and(|(id, hardware)| board.lineage.contains(&epoch_id(id, hardware, name)));
+        !(name.is_empty()
+            || source.host_name.is_empty()
+            || is_known(source)
+            || self.boards.last().is_some_and(is_known)
+            || was_taken_before_the_move)
     }
 
     /// Returns the clones that have lately tried to connect.
@@ -287,6 +312,30 @@ mod tests {
         let [van, renamed] = [board(&[1], 1, "van"), board(&[1, 2], 1, "truck")];
         let reimaged = [&van, &renamed, &van, &renamed].map(|it| (it, None));
         assert_eq!(replay(&reimaged), (vec![Admit; 4], 0));
+    }
+
+    #[test]
+    fn a_card_that_was_renamed_before_it_moved_is_no_clone() {
+        let van = board(&[1], 1, "van");
+        let unseen = epoch_id(1, 1, "bus");
+        let moved = board(&[1, unseen, 3], 2, "bus");
+        assert_eq!(replay(&[(&van, None), (&moved, None)]), (vec![Admit; 2], 0));
+
+        let renamed = board(&[1, 2], 1, "bus");
+        let earlier_copy = board(&[1, 3], 2, "bus");
+        assert_eq!(replay(&[&van, &renamed, &earlier_copy].map(|it| (it, None))), (vec![Admit; 3], 0));
+    }
+
+    #[test]
+    fn a_clone_stays_refused_on_an_earlier_release() {
+        let mut site = Succession::default();
+        let mut judge = |board: &Board, host: u8| {
+            site.judge(board, Some([203, 0, 113, host].into()), None, NOW, UnixMillis(1)).0
+        };
+        assert_eq!(judge(&board(&[1], 1, "van"), 1), Admit);
+        assert_eq!(judge(&board(&[1, 2], 2, "shop"), 2), Refuse);
+        assert_eq!(judge(&Board::default(), 2), Refuse);
+        assert_eq!(judge(&Board::default(), 1), Undecided);
     }
 
     #[test]
