@@ -21,7 +21,7 @@ pub(crate) struct Naming {
 /// A summary of the certificates, so that checking a claim does not visit each of them.
 struct Reserved {
     changes: watch::Receiver<Changes>,
-    /// The scopes of the enrolled nodes, in lower case.
+    /// The present and earlier scopes of the enrolled nodes, in lower case.
     scopes: HashSet<String>,
     /// The scopes of the revoked and retired nodes, in lower case.
     former_scopes: HashSet<String>,
@@ -50,7 +50,9 @@ impl Naming {
     /// Returns the name that a node claims. If the claim is void, returns the node's scope instead, and for a server `NAME-server`.
     pub(crate) fn checked(&self, id: &NodeId, claim: &str) -> Option<Arc<str>> {
         let scope = self.store.certified_scope(id);
-        let is_valid = scope.as_deref() == Some(claim) || !self.is_reserved(id, claim, scope.is_some());
+        let is_own = || self.store.site_names(id).iter().any(|name| name == claim);
+        let is_valid =
+            scope.as_deref() == Some(claim) || !self.is_reserved(id, claim, scope.is_some()) || is_own();
         if is_valid {
             return Some(claim.into());
         }
@@ -86,9 +88,10 @@ impl Reserved {
         let scope = |id: &NodeId| Some(store.certified_scope(id)?.to_ascii_lowercase());
         let mut servers = store.key_holders();
         servers.retain(|id| scope(id).is_none());
+        let names = store.enrolled().into_iter().flat_map(|id| store.site_names(&id));
         Self {
             changes,
-            scopes: store.enrolled().iter().filter_map(scope).collect(),
+            scopes: names.map(|name| name.to_ascii_lowercase()).collect(),
             former_scopes: store.revoked().iter().filter_map(scope).collect(),
             servers,
         }

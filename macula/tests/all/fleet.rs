@@ -308,6 +308,8 @@ async fn a_chosen_name_never_stands_for_another_site_or_the_server() {
     fleet.server.operator().retire_site(shop.node_id(), false).await.unwrap();
     assert_eq!(mesh.label_of(&laptop.node_id()).as_deref(), Some("site1"), "the name is free again");
     assert_eq!(mesh.label_with(&id, "site1").as_deref(), Some("site0"));
+    mesh.rename_site("site0", "bus").await.unwrap();
+    assert_eq!(mesh.label_with(&laptop.node_id(), "site0"), None, "an earlier name stays reserved");
 }
 
 fn copy_card(from: &std::path::Path, to: &std::path::Path) {
