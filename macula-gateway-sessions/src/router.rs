@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use macula::authorization::{Access, Action, Principal, Right};
 use macula::directory::DirectoryError;
 use macula::pubsub::durable::{DurableCopy, GATEWAY_SUBSCRIPTION, OutboxPosition};
@@ -260,10 +261,22 @@ impl Router {
             && message.time.is_some_and(|time| !is_recent(Duration::from_millis(time.at.0)))
     }
 
-    /// Returns whether a new node is going to send a durable copy of a live message, after those of its earlier ones.
+    /// Returns whether a publisher that does not know this board yet may have queued a message for the one it replaces.
+    fn is_queued_for_predecessor(&self, message: &Message) -> bool {
+        let operator = self.node.operator();
+        let Some(scope) = operator.scope() else { return false };
+        let is_queued =
+            |board| OutboxPosition::of(message, &board).is_some_and(|it| it.copy != DurableCopy::None);
+        // Until it has joined, a board does not know its predecessor.
+        self.node.arrived().now_or_never().is_none()
+            || operator.proxy().is_replacement() && scope.members().into_iter().any(is_queued)
+    }
+
+    /// Returns whether the publisher is going to send a durable copy of a live message, after those of its earlier ones.
     fn is_stored_later(&self, message: &Message) -> bool {
         let me = self.node.node_id();
-        if message.publisher == me || !OutboxPosition::is_unrouted(message) || self.has_older.load(Relaxed) {
+        let is_pending = || OutboxPosition::is_unrouted(message) || self.is_queued_for_predecessor(message);
+        if message.publisher == me || self.has_older.load(Relaxed) || !is_pending() {
             return false;
         }
         let operator = self.node.operator();
