@@ -142,12 +142,9 @@ impl Shared {
                 texts.extend_from_slice(&destination.definition.patterns);
             }
         }
-        for text in &mut texts {
-            // The predecessor may have failed before it took the site's new name.
-            if let Some(current) = ledger.renames.aliases(text).into_iter().next() {
-                *text = current;
-            }
-        }
+        // Either board may have yet to take the site's new name.
+        let aliases = texts.iter().flat_map(|text| ledger.renames.aliases(text)).collect();
+        add_patterns(&mut texts, aliases);
         drop(ledger);
         let mut wanted = Vec::new();
         for text in texts {
