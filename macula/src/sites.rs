@@ -139,7 +139,7 @@ impl Operator<'_> {
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let node = macula::Node::builder().listen("127.0.0.1:0").start().await?;
     /// for site in node.operator().sites().await? {
-    ///     println!("{:?} is {}: {:?}", site.label(), site.state, site.report.map(|report| report.health));
+    ///     println!("{:?} is {}: {:?}", site.label(), site.state, site.report.as_ref().map(|it| &it.health));
     /// }
     /// # Ok(())
     /// # }
