@@ -93,12 +93,12 @@ impl Shared {
         let assigned = assigned.filter_map(|it| Some(table.by_key(it.owner)?.owner));
         predecessors.extend(assigned.filter(|old| !self.liveness.is_present(old)));
         predecessors.retain(|old| orders_of(&board).all(|it| it.owner != node_key(old.as_bytes())));
+        drop(table);
         let is_awaited = |it: &Destination| {
             is_proxy(it) && it.remote_owner().is_some_and(|old| predecessors.contains(&old))
         };
         let must_wait = !predecessors.is_empty()
             && self.store.ledger().readers().any(|(_, it)| is_awaited(&it.destination));
-        drop(table);
         let mut held_back = self.held_back.lock();
         let waited =
             held_back.extract_if(.., |(id, _)| *id == board).map(|(_, waited)| waited).sum::<Duration>();
