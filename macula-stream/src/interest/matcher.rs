@@ -243,7 +243,7 @@ fn index<'a>(
         let internal: BTreeSet<&String> = definition.internal_patterns.iter().collect();
         for (pattern, group) in plain.chain(groups) {
             let is_internal = internal.contains(pattern);
-            let further = renames.further_patterns(destination, pattern, is_internal);
+            let further = renames.further_patterns(destination, pattern);
             for pattern in further.iter().chain([pattern]) {
                 let Ok(pattern) = pattern.parse::<Pattern>() else { continue };
                 let target = Target {

@@ -102,19 +102,13 @@ impl Renames {
         site.prefixes.iter().map(|prefix| format!("{prefix}{rest}")).collect()
     }
 
-    /// Returns the further patterns of a subscription that a renamed site has made for its own topics, and may not have
-    /// updated yet. Only an internal pattern covers the earlier names, which the site's other nodes may still use.
-    pub(crate) fn further_patterns(
-        &self,
-        destination: &Destination,
-        pattern: &str,
-        is_internal: bool,
-    ) -> Vec<String> {
+    /// Returns a pattern under the other names of a renamed site, if that site has subscribed to it. The site and its
+    /// publishers change to the new name independently.
+    pub(crate) fn further_patterns(&self, destination: &Destination, pattern: &str) -> Vec<String> {
         if !self.site_of(pattern).is_some_and(|(site, _)| self.is_owner(site, destination)) {
             return Vec::new();
         }
         let mut patterns = self.aliases(pattern);
-        patterns.truncate(if is_internal { usize::MAX } else { 1 });
         patterns.retain(|alias| alias != pattern);
         patterns
     }
@@ -223,7 +217,7 @@ mod tests {
             let topic = renames.topic_for(&local(patterns), stored, 1);
             assert_eq!(topic.as_deref().unwrap_or(stored), expected, "{patterns:?}");
         }
-        assert_eq!(renames.further_patterns(&local(&[]), "s.old.*", false), ["s.new.*"]);
-        assert!(renames.further_patterns(&local(&[]), "s.new.*", false).is_empty());
+        assert_eq!(renames.further_patterns(&local(&[]), "s.old.*"), ["s.new.*", "s.mid.*"]);
+        assert_eq!(renames.further_patterns(&local(&[]), "s.new.*"), ["s.mid.*", "s.old.*"]);
     }
 }

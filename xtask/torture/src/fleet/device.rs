@@ -78,11 +78,11 @@ pub(super) async fn controller(world: Rc<World>, site: usize, device: Receiver) 
 
 /// Returns `None` unless the command is acknowledged.
 pub(super) async fn send_command(world: &World, site: usize, device: Receiver) -> Option<()> {
-    let (stream, exited) = world.server.connect().filter(|_| !world.renaming.borrow().contains(&site))?;
+    let (stream, exited) = world.server.connect()?;
     let tag = world.traffic.borrow_mut().next_tag(site, Sender::Controller(device));
     let sent_at = now();
     let addressee = if world.has_bug(PlantedBug::MisrouteCommands) { 0 } else { site };
-    let topic = format!("sites/{}/{}", world.name_of(addressee), filter_of(device));
+    let topic = format!("sites/{}/{}", world.any_name_of(addressee), filter_of(device));
     let exchange = async {
         let mut client = Connect::new(&format!("{device:?}-{site}")).to(stream).await;
         client.is_accepted().then_some(())?;

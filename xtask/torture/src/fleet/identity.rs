@@ -25,7 +25,6 @@ pub(super) async fn rename(world: &World, board: &Host, new: String) -> Option<(
     replacement::until_working(world, board).await?;
     let old = world.name_of(board.site);
     world.add_name(board.site, new.clone());
-    // Until the call returns, an application cannot know which of the two names works.
     world.renaming.borrow_mut().insert(board.site);
     loop {
         let names = (old.clone(), new.clone());

@@ -181,6 +181,13 @@ impl World {
         self.names.borrow()[site].last().cloned().unwrap_or_default()
     }
 
+    /// Returns one of the names that the server has confirmed for a site.
+    pub(super) fn any_name_of(&self, site: usize) -> String {
+        let names = &self.names.borrow()[site];
+        let confirmed = names.len() - usize::from(self.renaming.borrow().contains(&site));
+        names[rand::random_range(0..confirmed)].clone()
+    }
+
     pub(super) fn add_name(&self, site: usize, name: String) {
         self.names.borrow_mut()[site].push(name);
     }

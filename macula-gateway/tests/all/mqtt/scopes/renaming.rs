@@ -149,12 +149,13 @@ async fn an_offline_site_keeps_everything_through_two_renamings() {
     publish(&van, RETAIN, &["z/meter 3"]).await;
     let tram = restarted(van, &lan, fleet.board(&lan, "card", "van")).await;
     publish(&tram, RETAIN, &["z/meter 4"]).await;
-    publish(&fleet.server, 0, &["sites/tram/z/lamp/set last"]).await;
+    publish(&fleet.server, 0, &["sites/van/z/lamp/set old", "sites/tram/z/lamp/set last"]).await;
 
     assert_eq!((tram.node().node_id(), warnings(&tram).await), (id, Vec::new()));
-    let commands = ["bus", "tram", "tram", "last"].map(|it| format!("z/lamp/set {it}"));
+    let commands = ["bus", "tram", "tram", "old", "last"].map(|it| format!("z/lamp/set {it}"));
     assert_eq!(received(&mut persistent("lamp").to(&tram).await).await, commands);
-    assert_eq!(received(&mut persistent("worker").to(&tram).await).await, ["z/job/set van", "z/job/set bus"]);
+    let jobs = ["van", "bus", "bus"].map(|it| format!("z/job/set {it}"));
+    assert_eq!(received(&mut persistent("worker").to(&tram).await).await, jobs);
     let readings = received(&mut persistent("archive").to(&fleet.server).await).await;
     assert_eq!(readings.iter().map(|it| &it[it.len() - 1..]).collect::<String>(), "234", "{readings:?}");
     assert_eq!(readings[0], "sites/tram/z/meter 2");
