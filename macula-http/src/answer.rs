@@ -65,6 +65,7 @@ impl Answer for Response {
 pub const INCOMPLETE_HEADER: &str = "x-macula-incomplete";
 
 /// The response to a read of replicated data. Sets [`INCOMPLETE_HEADER`] if the result may be incomplete.
+#[derive(Debug)]
 pub struct Replicated<A> {
     /// The data that was found.
     pub answer: A,
@@ -93,6 +94,8 @@ pub struct Lines<T> {
     of: PhantomData<fn(T)>,
 }
 
+macula_proto::opaque_debug!(Lines<T>);
+
 impl<T: JsonSchema + 'static> Answer for Lines<T> {
     fn respond(self) -> Response {
         self.response
@@ -108,6 +111,8 @@ pub struct JsonBody<T> {
     response: Response,
     of: PhantomData<fn(T)>,
 }
+
+macula_proto::opaque_debug!(JsonBody<T>);
 
 impl<T> JsonBody<T> {
     /// Sends `document` at once.
@@ -140,6 +145,8 @@ impl<T: JsonSchema + 'static> Answer for JsonBody<T> {
 ///
 /// The sender is responsible for the framing: `data: ` before each document and an empty line after it.
 pub struct Events<T>(pub Lines<T>);
+
+macula_proto::opaque_debug!(Events<T>);
 
 const EVENTS: &str = "text/event-stream";
 
@@ -179,6 +186,8 @@ pub struct LineSender<T> {
     lines: mpsc::Sender<Bytes>,
     of: PhantomData<fn(T)>,
 }
+
+macula_proto::opaque_debug!(LineSender<T>);
 
 impl<T> Clone for LineSender<T> {
     fn clone(&self) -> Self {

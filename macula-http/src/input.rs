@@ -18,19 +18,24 @@ pub trait Input: Sized + Send + 'static {
 }
 
 /// Path parameters, as a single value or a tuple.
+#[derive(Debug)]
 pub struct Path<P>(pub P);
 
 /// Query parameters, one per field of `Q`.
+#[derive(Debug)]
 pub struct Query<Q>(pub Q);
 
 /// A JSON request body.
+#[derive(Debug)]
 pub struct Body<B>(pub B);
 
 /// Fields that may be sent either as a JSON body or as a query. See [`Received::which`].
+#[derive(Debug)]
 pub struct Which<W>(pub W);
 
 /// Accepts any query without reading it. Used for web pages, where browsers and referring sites may add
 /// parameters.
+#[derive(Debug)]
 pub struct IgnoredQuery;
 
 impl Input for IgnoredQuery {

@@ -11,6 +11,8 @@
 //! [`state`], [`messaging`], [`retained`], [`history`] and [`durable`] hold the handler logic that both APIs use. This crate
 //! must not define routes or access rules, which belong to the APIs.
 
+#![warn(missing_debug_implementations)]
+
 pub mod answer;
 mod client_user;
 mod connection;

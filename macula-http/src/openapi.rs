@@ -27,6 +27,12 @@ pub struct About<'a, U> {
     pub users: fn(&U) -> Option<&'static str>,
 }
 
+impl<U> std::fmt::Debug for About<'_, U> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("About").field("title", &self.title).finish_non_exhaustive()
+    }
+}
+
 /// Builds the OpenAPI document for `sections`.
 pub fn description<R, U>(about: &About<'_, U>, sections: &[Section<R, U>]) -> Value {
     let mut schemas = Schemas::new();
@@ -133,6 +139,12 @@ pub struct Operation<'d> {
     body: Option<Value>,
     answers: Map<String, Value>,
     accepted: Accepted,
+}
+
+impl std::fmt::Debug for Operation<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Operation").field("path", &self.path).finish_non_exhaustive()
+    }
 }
 
 impl<'d> Operation<'d> {

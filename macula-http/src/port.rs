@@ -208,6 +208,8 @@ pub struct Port {
     pub stop: CancellationToken,
 }
 
+macula_proto::opaque_debug!(Port);
+
 impl Port {
     /// Accepts connections until `stop` is cancelled, and runs `serve` for each in its own task.
     pub async fn run<S, F>(self, listener: TcpListener, serve: S)

@@ -39,6 +39,8 @@ pub struct Received {
     pub body: Bytes,
 }
 
+macula_proto::opaque_debug!(Received);
+
 /// Converts an axum rejection into the API's error format.
 fn refused(status: StatusCode, why: &str) -> Failure {
     Failure::invalid(why).status(status)

@@ -35,6 +35,8 @@ const POLICY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub struct OpenStreams(Mutex<Vec<Weak<OpenStream>>>);
 
+macula_proto::opaque_debug!(OpenStreams);
+
 struct OpenStream {
     is_allowed: Box<dyn Fn() -> bool + Send + Sync>,
     /// `None` after the stream has been ended.
@@ -144,6 +146,8 @@ pub struct RequiredRight {
     /// The policy generation at the last permission check.
     generation: u64,
 }
+
+macula_proto::opaque_debug!(RequiredRight);
 
 impl RequiredRight {
     /// Records the current policy generation. Call this before the operation that needs the permission, so

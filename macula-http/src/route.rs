@@ -34,6 +34,8 @@ pub struct Route<R, U> {
     pub(crate) describe: fn(&mut Operation<'_>),
 }
 
+macula_proto::opaque_debug!(Route<R, U>);
+
 /// A group of related routes.
 pub struct Section<R, U> {
     /// The group's name, used as the OpenAPI tag.
@@ -41,6 +43,8 @@ pub struct Section<R, U> {
     /// The routes in the group.
     pub routes: Vec<Route<R, U>>,
 }
+
+macula_proto::opaque_debug!(Section<R, U>);
 
 /// A type-erased handler, so that axum's generic code is compiled once instead of once per route.
 type ErasedHandler<R> = Arc<dyn Fn(R) -> Answering + Send + Sync>;

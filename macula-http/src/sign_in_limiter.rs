@@ -32,6 +32,8 @@ pub struct SignInLimiter {
     refused: Counter,
 }
 
+macula_proto::opaque_debug!(SignInLimiter);
+
 /// The error returned when a source address has too many failed attempts. The caller must not reveal why the
 /// attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

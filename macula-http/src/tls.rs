@@ -84,6 +84,8 @@ pub struct Tls {
     failure_logged_at: Mutex<Option<Instant>>,
 }
 
+macula_proto::opaque_debug!(Tls);
+
 struct Loaded {
     of: TlsInputs,
     config: Arc<ServerConfig>,

@@ -16,6 +16,8 @@
 //! reveal its members, and the policy governs the link like any client. Both ends speak the protocol in
 //! `frame`, so realms, headers and calls pass unchanged.
 
+#![warn(missing_debug_implementations)]
+
 mod accept;
 mod bridges;
 mod calls;
@@ -77,6 +79,8 @@ pub struct Links {
     accepted: Accepted,
     dialled: Mutex<Dialled>,
 }
+
+macula_proto::opaque_debug!(Links);
 
 #[derive(Default)]
 struct Dialled {
