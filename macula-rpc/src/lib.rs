@@ -127,7 +127,7 @@ mod server;
 mod suspects_test;
 
 pub use client::caller::Caller;
-pub use client::request::{Caching, CallRequest, Headers, IntoRequestPayload, Reply};
+pub use client::request::{Caching, CallRequest, Copied, Headers, IntoRequestPayload, Reply};
 pub use client::strategy::{Candidate, Strategy};
 pub use client::stream::{PartError, PartSender, ResultStream};
 pub use config::RpcConfig;

@@ -25,6 +25,8 @@ use macula_rpc::{Call, HandlerError, IntoRequestPayload, Reply};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use macula_rpc::Copied;
+
 #[cfg(feature = "msgpack")]
 pub use self::msgpack::MsgPack;
 
@@ -58,6 +60,9 @@ pub trait FromPayload: Sized {
 /// [`Protobuf`] are encoded. No content type is stored, so readers choose the format with
 /// [`Decode`].
 ///
+/// A `&String`, a `&Vec<u8>`, a `&Bytes` and a byte array are [`Copied`]. The compiler infers `M`. A `&str` or a `&[u8]`
+/// must be `'static`, so convert others with `to_owned`.
+///
 /// ```
 /// use macula::payload::IntoEntry;
 /// use macula::Json;
@@ -67,7 +72,7 @@ pub trait FromPayload: Sized {
 /// # Ok::<(), macula::payload::CodecError>(())
 /// ```
 // The blanket impl is for `Into<Bytes>`, because applications already implement and require that trait.
-pub trait IntoEntry {
+pub trait IntoEntry<M = ()> {
     /// Returns the encoded bytes.
     ///
     /// # Errors
@@ -78,6 +83,24 @@ pub trait IntoEntry {
 impl<T: Into<Bytes>> IntoEntry for T {
     fn into_entry(self) -> Result<Bytes, CodecError> {
         Ok(self.into())
+    }
+}
+
+macro_rules! copied_entries {
+    ($($type:ty),*) => {
+        $(impl IntoEntry<Copied> for $type {
+            fn into_entry(self) -> Result<Bytes, CodecError> {
+                Ok(self.into_payload()?.0)
+            }
+        })*
+    };
+}
+
+copied_entries!(&String, &Vec<u8>, &Bytes);
+
+impl<const N: usize> IntoEntry<Copied> for &[u8; N] {
+    fn into_entry(self) -> Result<Bytes, CodecError> {
+        Ok(Bytes::copy_from_slice(self))
     }
 }
 

@@ -66,8 +66,8 @@ pub struct CallRequest {
 }
 
 /// A value that can be the payload of a [`CallRequest`]: anything that converts into [`Bytes`], or a wrapper such as
-/// `macula::Json`.
-pub trait IntoRequestPayload {
+/// `macula::Json`. A `&String`, a `&Vec<u8>`, a `&Bytes` and a byte array are [`Copied`]. The compiler infers `M`.
+pub trait IntoRequestPayload<M = ()> {
     /// Returns the encoded bytes, and their content type if the value determines it.
     ///
     /// # Errors
@@ -78,6 +78,28 @@ pub trait IntoRequestPayload {
 impl<T: Into<Bytes>> IntoRequestPayload for T {
     fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
         Ok((self.into(), None))
+    }
+}
+
+/// Marks the conversions that copy borrowed data. Without a marker, they would conflict with those for `Into<Bytes>`.
+#[derive(Debug)]
+pub enum Copied {}
+
+macro_rules! copied_payloads {
+    ($($type:ty),*) => {
+        $(impl IntoRequestPayload<Copied> for $type {
+            fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+                Ok((Bytes::copy_from_slice(self.as_ref()), None))
+            }
+        })*
+    };
+}
+
+copied_payloads!(&String, &Vec<u8>, &Bytes);
+
+impl<const N: usize> IntoRequestPayload<Copied> for &[u8; N] {
+    fn into_request_payload(self) -> Result<(Bytes, Option<&'static str>), String> {
+        Ok((Bytes::copy_from_slice(self), None))
     }
 }
 
@@ -124,7 +146,7 @@ impl CallRequest {
     /// Sets the payload, of at most 1 MiB. A wrapper such as `macula::Json` also sets the content type. If it cannot be
     /// encoded, the call fails with [`CallError::Encoding`].
     #[must_use]
-    pub fn payload(mut self, payload: impl IntoRequestPayload) -> Self {
+    pub fn payload<M>(mut self, payload: impl IntoRequestPayload<M>) -> Self {
         self.encoding_error = None;
         match payload.into_request_payload() {
             Ok((bytes, content_type)) => {

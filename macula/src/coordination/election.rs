@@ -60,7 +60,7 @@ impl Election {
     /// [`Error::Codec`] if the value cannot be encoded. [`Error::Coordination`] if a limit or the policy
     /// forbids the candidacy, or if the group does not respond within 10 s. In the last case the node still
     /// becomes a candidate as soon as it can.
-    pub fn campaign(&self, value: impl IntoEntry) -> Answer<GrantStatus> {
+    pub fn campaign<M>(&self, value: impl IntoEntry<M>) -> Answer<GrantStatus> {
         self.campaign_with(value.into_entry())
     }
 
@@ -180,7 +180,12 @@ impl Election {
     /// ```
     pub fn changes(&self) -> ElectionChanges {
         let inner = Arc::new(Mutex::new(self.inner.changes()));
-        ElectionChanges { inner, closed: self.node.closed(), waiting: FutureSlot::empty() }
+        ElectionChanges {
+            inner,
+            closed: self.node.closed(),
+            waiting: FutureSlot::empty(),
+            has_reported_end: false,
+        }
     }
 }
 
@@ -196,6 +201,7 @@ pub struct ElectionChanges {
     inner: Arc<Mutex<node::ElectionChanges>>,
     closed: CancellationToken,
     waiting: FutureSlot<Option<ElectionView>>,
+    has_reported_end: bool,
 }
 
 macula_proto::opaque_debug!(ElectionChanges);
@@ -212,14 +218,19 @@ impl ElectionChanges {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Like [`recv`](Self::recv), but never completes once the node has stopped.
+    /// Like [`recv`](Self::recv), but cannot return `None`. Once the node has stopped, it returns one view without a
+    /// leader, and later calls never complete. Use `recv` in a loop that should end with the node.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn next(&mut self) -> ElectionView {
         match self.recv().await {
             Some(view) => view,
-            None => pending().await,
+            None if self.has_reported_end => pending().await,
+            None => {
+                self.has_reported_end = true;
+                ElectionView { leader: None, is_leader: false }
+            }
         }
     }
 }
@@ -229,7 +240,7 @@ impl Stream for ElectionChanges {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<ElectionView>> {
         let _runtime = enter_if_none();
-        let Self { inner, closed, waiting } = self.get_mut();
+        let Self { inner, closed, waiting, .. } = self.get_mut();
         waiting.poll(cx, || {
             let inner = inner.clone();
             boxed(

@@ -211,7 +211,7 @@ impl Register {
     ///
     /// # Errors
     /// [`Error::Codec`](crate::Error::Codec) if the value cannot be encoded. Otherwise as [`Shared::edit`].
-    pub fn set(&self, value: impl IntoEntry) -> Answer<()> {
+    pub fn set<M>(&self, value: impl IntoEntry<M>) -> Answer<()> {
         self.0.edit_with(value.into_entry(), Edit::Write)
     }
 
@@ -220,7 +220,7 @@ impl Register {
     ///
     /// # Errors
     /// As for [`set`](Self::set).
-    pub fn set_for(&self, value: impl IntoEntry, lifetime: Duration) -> Answer<()> {
+    pub fn set_for<M>(&self, value: impl IntoEntry<M>, lifetime: Duration) -> Answer<()> {
         self.0.edit_with(value.into_entry(), |value| Edit::WriteFor(value, lifetime))
     }
 
@@ -252,7 +252,7 @@ impl Values {
     ///
     /// # Errors
     /// [`Error::Codec`](crate::Error::Codec) if the value cannot be encoded. Otherwise as [`Shared::edit`].
-    pub fn set(&self, value: impl IntoEntry) -> Answer<()> {
+    pub fn set<M>(&self, value: impl IntoEntry<M>) -> Answer<()> {
         self.0.edit_with(value.into_entry(), Edit::Write)
     }
 
@@ -308,7 +308,7 @@ impl Set {
     ///
     /// # Errors
     /// [`Error::Codec`](crate::Error::Codec) if the element cannot be encoded. Otherwise as [`Shared::edit`].
-    pub fn add(&self, element: impl IntoEntry) -> Answer<()> {
+    pub fn add<M>(&self, element: impl IntoEntry<M>) -> Answer<()> {
         self.0.edit_with(element.into_entry(), |element| Edit::Insert(vec![element]))
     }
 
@@ -316,7 +316,7 @@ impl Set {
     ///
     /// # Errors
     /// As for [`add`](Self::add).
-    pub fn add_all(&self, elements: impl IntoIterator<Item: IntoEntry>) -> Answer<()> {
+    pub fn add_all<M>(&self, elements: impl IntoIterator<Item: IntoEntry<M>>) -> Answer<()> {
         match elements.into_iter().map(IntoEntry::into_entry).collect() {
             Ok(elements) => self.0.edit(Edit::Insert(elements)),
             Err(error) => Answer::new(ready(Err(error.into()))),
@@ -327,7 +327,7 @@ impl Set {
     ///
     /// # Errors
     /// As for [`add`](Self::add).
-    pub fn remove(&self, element: impl IntoEntry) -> Answer<()> {
+    pub fn remove<M>(&self, element: impl IntoEntry<M>) -> Answer<()> {
         self.0.edit_with(element.into_entry(), |element| Edit::Remove(vec![element]))
     }
 

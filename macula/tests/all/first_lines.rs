@@ -60,6 +60,41 @@ async fn names_and_payloads_are_borrowed() -> Outcome {
 }
 
 #[tokio::test]
+async fn entries_and_requests_are_borrowed() -> Outcome {
+    async fn append_own(log: &macula::Log, entry: impl macula::payload::IntoEntry) -> Outcome {
+        log.append(entry).await?;
+        Ok(())
+    }
+    let node = loopback().start().await?;
+    let text = String::from("on");
+    let bytes = text.clone().into_bytes();
+    let log = node.log("switches")?;
+    log.append(&text).await?;
+    log.append(&bytes).await?;
+    log.append(b"on").await?;
+    log.append_many(std::slice::from_ref(&text)).await?;
+    log.append(&log.read(LogOffset(0)).await?.entries[0].entry).await?;
+    append_own(&log, Json(1)).await?;
+    let entries: Vec<_> = log.read(LogOffset(0)).await?.entries.into_iter().map(|it| it.entry).collect();
+    assert_eq!(entries, ["on", "on", "on", "on", "on", "1"]);
+
+    let election = node.election("cashier")?;
+    election.campaign(&text).await?;
+    assert_eq!(election.get_leader().await?.unwrap().value, text);
+    let lamp = node.state().lww("lamp").await?;
+    lamp.set(&text).await?;
+    assert_eq!(lamp.get().unwrap(), text);
+    let modes = node.state().set("modes").await?;
+    modes.add(&text).await?;
+    modes.remove(&bytes).await?;
+    assert_eq!(modes.changes().next().await.unwrap().len(), 0);
+
+    let request = CallRequest::new("switch".parse()?);
+    assert_eq!(request.clone().payload(&text).payload, request.payload(b"on").payload);
+    Ok(())
+}
+
+#[tokio::test]
 async fn requests_take_json_and_handlers_use_the_question_mark() -> Outcome {
     fn boxed(text: &str) -> Result<i64, Box<dyn Error>> {
         Ok(text.parse()?)

@@ -97,6 +97,9 @@ async fn weak_handles(node: &Node) -> Table {
         while changes.recv().await.is_some() {}
         changes.recv().await.is_none()
     });
+    let mut changes = election.changes();
+    while !changes.next().await.is_leader {}
+    row!(table, "election changes with `next`", after closed, !changes.next().await.is_leader);
     let changes = election.changes();
     row!(table, "election changes as a stream", changes.count().await > 0);
     table
