@@ -60,6 +60,14 @@ impl Gateway {
         self.node.operator().set_policy(Some(Policy::parse("policy.toml", &policy).unwrap()));
     }
 
+    /// Dials another mesh, and waits until the link is up at both ends. Either end can be the last to come up, and until
+    /// then its queue in memory reports acknowledged messages as missed.
+    async fn link_with(&self, other: &Self, what: &str) {
+        self.dial(other, what).await;
+        self.nth_event("link_up", 1).await;
+        other.nth_event("link_up", 1).await;
+    }
+
     /// Waits until the event `name` has occurred `times` times, and returns the last occurrence.
     async fn nth_event(&self, name: &str, times: usize) -> Arc<NodeEvent> {
         let mut events = self.node.operator().events();
@@ -179,9 +187,7 @@ async fn next(subscription: &mut Subscription) -> String {
 async fn messages_cross_in_both_directions_without_echo() {
     let a = Gateway::linkable().await;
     let b = Gateway::linkable().await;
-    a.dial(&b, "send = [\"home.#\"]\nreceive = [\"garden.#\"]\nprefix_there = \"house\"").await;
-    a.nth_event("link_up", 1).await;
-    b.nth_event("link_up", 1).await;
+    a.link_with(&b, "send = [\"home.#\"]\nreceive = [\"garden.#\"]\nprefix_there = \"house\"").await;
     let mut here = a.node.subscribe("#").await.unwrap();
     let mut there = b.node.subscribe("#").await.unwrap();
 
@@ -206,8 +212,7 @@ async fn messages_cross_in_both_directions_without_echo() {
 async fn acknowledged_publish_waits_for_remote_subscribers() {
     let a = Gateway::linkable().await;
     let b = Gateway::linkable().await;
-    a.dial(&b, "send = [\"#\"]").await;
-    b.nth_event("link_up", 1).await;
+    a.link_with(&b, "send = [\"#\"]").await;
     let mut there = b.node.subscribe("home.door").await.unwrap();
     let publishing = a.node.publish_acknowledged(Publish::new("home.door", "open").unwrap(), TIMEOUT);
     let taking = async {
@@ -219,15 +224,29 @@ async fn acknowledged_publish_waits_for_remote_subscribers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_message_is_reported_as_missed_and_forwarded_once_the_link_is_up() {
+    let garden = Site::new();
+    let b = garden.start().await;
+    drop(b.archive("home.door").await);
+    b.node.shutdown().await;
+    let a = Gateway::linkable().await;
+    a.dial_at(garden.addr, "send = ['#']").await;
+    a.nth_event("link_down", 1).await;
+    let published = a.node.publish_acknowledged(Publish::new("home.door", "open").unwrap(), TIMEOUT).await;
+    assert!(!published.unwrap().is_complete());
+
+    let b = garden.start().await;
+    assert_eq!(next_stored(&mut b.archive("home.door").await).await, "open");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn awaited_messages_wait_for_a_node_of_the_other_mesh_that_is_4_mib_behind() {
     const COUNT: u8 = 8;
     let a = Gateway::linkable().await;
     let b = Gateway::linkable().await;
     let c = b.neighbour().await;
     let mut there = c.node.subscribe("camera").await.unwrap();
-    a.dial(&b, "send = [\"#\"]").await;
-    a.nth_event("link_up", 1).await;
-    b.nth_event("link_up", 1).await;
+    a.link_with(&b, "send = [\"#\"]").await;
     for n in 0..COUNT {
         let node = a.node.clone();
         let picture = Publish::new("camera", vec![n; 900_000]).unwrap();
@@ -254,9 +273,7 @@ async fn calls_cross_in_both_directions() {
     let dry = |_: Call| async { Err::<Reply, _>(HandlerError::new("it is dry").code(7)) };
     let _here = a.node.register("text.upper", upper).await.unwrap();
     let _there = b.node.register("pump.start", dry).await.unwrap();
-    a.dial(&b, "offer = [\"text.upper\"]\ncall = [\"pump.start\"]\nprefix = \"garden\"").await;
-    a.nth_event("link_up", 1).await;
-    b.nth_event("link_up", 1).await;
+    a.link_with(&b, "offer = [\"text.upper\"]\ncall = [\"pump.start\"]\nprefix = \"garden\"").await;
     assert_eq!(b.node.call("text.upper", "hello").await.unwrap().text().unwrap(), "HELLO");
     let failed = a.node.call("garden.pump.start", "").await.unwrap_err();
     assert!(failed.to_string().contains("it is dry (code 7)"), "{failed}");
@@ -398,8 +415,7 @@ async fn messages_stop_as_soon_as_a_right_is_lost() {
     let b = Gateway::linkable().await;
     let rights = "subscribe = ['garden.#']\npublish = ['home.#']";
     b.allow(rights);
-    a.dial(&b, "receive = ['garden.#']\nsend = ['home.#']").await;
-    a.nth_event("link_up", 1).await;
+    a.link_with(&b, "receive = ['garden.#']\nsend = ['home.#']").await;
     let mut here = a.node.subscribe("garden.#").await.unwrap();
 
     b.allow("publish = ['home.#']");
@@ -431,9 +447,7 @@ async fn calls_stop_as_soon_as_a_right_is_lost() {
         let (caller, provider) = if caller_dials { (&a, &b) } else { (&b, &a) };
         let _pump = provider.node.register("pump.start", |_: Call| async { reply("started") }).await.unwrap();
         b.allow(&format!("{right} = ['pump.start']"));
-        a.dial(&b, &format!("{key} = ['pump.start']")).await;
-        a.nth_event("link_up", 1).await;
-        b.nth_event("link_up", 1).await;
+        a.link_with(&b, &format!("{key} = ['pump.start']")).await;
         caller.node.call("pump.start", "").await.unwrap();
         b.allow("publish = ['other']");
         caller.node.call("pump.start", "").await.unwrap_err();
@@ -447,8 +461,7 @@ async fn queue_of_removed_user_is_discarded() {
     let doors = b.node.operator().gateway().unwrap();
     doors.set_user("house", Some("secret")).unwrap();
     std::fs::write(a.directory.path().join("password"), "secret\n").unwrap();
-    a.dial(&b, "user = 'house'\npassword_file = 'password'\nreceive = ['garden.#']").await;
-    a.nth_event("link_up", 1).await;
+    a.link_with(&b, "user = 'house'\npassword_file = 'password'\nreceive = ['garden.#']").await;
     let mut here = a.node.subscribe("garden.#").await.unwrap();
     doors.set_user("house", None).unwrap();
     b.node.publish("garden.pump", "forbidden").await.unwrap();

@@ -27,6 +27,12 @@ async fn next(subscription: &mut DurableSubscription) -> String {
     }
 }
 
+/// Waits until a new node's only backlog is that of `archive`. While it joins, it keeps its messages in `_unrouted`.
+async fn wait_for_archive(node: &Node) {
+    let is_known = || matches!(&node.operator().backlogs()[..], [only] if only.name == "archive");
+    wait_until("the node knows the subscriptions of its mesh", is_known).await;
+}
+
 async fn has_warning(node: &Node, text: &str) -> bool {
     node.operator().health_report().await.checks.iter().any(|check| check.message.contains(text))
 }
@@ -80,6 +86,7 @@ async fn a_local_backlog_is_found_by_realm_and_name() {
     let site = node("site", Some(data.path()), Some(&cloud)).await;
     wait_for_members(&[&cloud, &site]).await;
     drop(cloud.subscribe_durable(cloud.realm(), "home.#", archive()).await.unwrap());
+    wait_for_archive(&site).await;
     cloud.publish("home.meter", "").await.unwrap();
     let messages =
         |node: &Node, realm, name| node.operator().local_backlog(&realm, name).map(|it| it.messages);
@@ -119,6 +126,7 @@ async fn a_wrong_policy_on_either_side_parks_the_backlog() {
     let site = node("site", Some(data.path()), Some(&cloud)).await;
     wait_for_members(&[&cloud, &site]).await;
     drop(cloud.subscribe_durable(cloud.realm(), "home.#", archive()).await.unwrap());
+    wait_for_archive(&site).await;
 
     set_policy(&cloud, "[everybody]\nsubscribe = [\"#\"]\ndurable = [\"#\"]\npublish = [\"other\"]\n");
     site.publish("home.meter", "").await.unwrap();
