@@ -40,12 +40,29 @@ impl Drop for RestoreOnDrop {
 #[cfg(test)]
 mod tests {
     use std::panic::catch_unwind;
+    use std::process::Command;
     use std::sync::mpsc::channel;
+    use std::{env, thread};
 
     use super::*;
 
+    /// Variable that is set in the process of [`run_alone`].
+    const ALONE: &str = "MACULA_TEST_IS_ALONE";
+
+    /// Runs the current test in a process of its own.
+    fn run_alone() {
+        let mut test = Command::new(env::current_exe().unwrap());
+        test.args(["--exact", thread::current().name().unwrap()]).env(ALONE, "1");
+        let output = test.output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+    }
+
     #[test]
     fn only_unexpected_panics_reach_the_panic_hook() {
+        // The hook belongs to the process, which other tests may share.
+        if env::var_os(ALONE).is_none() {
+            return run_alone();
+        }
         let (seen, messages) = channel();
         set_hook(Box::new(move |panic| _ = seen.send(panic.to_string())));
         catch_unwind(|| catch_panic(|| panic!("damaged"))).unwrap_err();

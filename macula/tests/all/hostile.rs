@@ -88,6 +88,8 @@ pub(crate) struct Fixture {
 impl Fixture {
     /// Starts the nodes. The hostile peer may only perform actions that start with one of `allowed`.
     pub(crate) async fn new(allowed: &'static [&'static str]) -> Self {
+        // While there is only one subscriber, another test's thread could disable a log statement for all threads.
+        let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
         let log = LogCapture::default();
         let log_guard = tracing::subscriber::set_default(log.clone());
         let hostile = SecretKey::from_seed([66; 32]);
