@@ -89,6 +89,7 @@ fn openssl(dir: &Path, args: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn keys_and_certificates_interoperate_needs_openssl() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();

@@ -77,6 +77,7 @@ fn overwriting_in_place_leaves_nothing_of_longer_content() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn owners_are_preserved_or_inherited_from_the_directory_needs_root() {
     let directory = tempfile::tempdir().unwrap();
     chown(directory.path(), Some(SERVICE), Some(SERVICE)).expect("this test needs root");

@@ -551,6 +551,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs openssl"]
     fn advice_for_an_unsupported_cipher_works_needs_openssl() {
         let directory = tempfile::tempdir().unwrap();
         let shell = |line: &str| {

@@ -17,6 +17,7 @@ struct House {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn bridge_fails_over_and_back_without_loss_or_duplicates_needs_mosquitto() {
     let house = House { user: User::new(), port: reserve_port() };
     let House { user, port } = &house;

@@ -37,6 +37,7 @@ fn start(user: &User, name: &str, join: &[&str]) -> NodeProcess {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn revoked_node_is_excluded_and_reports_why_needs_openssl() {
     let user = User::new();
     let authority = user.home().join("authority");

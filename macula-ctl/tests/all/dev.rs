@@ -86,6 +86,7 @@ fn a_signal_during_the_start_leaves_no_data() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs mosquitto"]
 fn mqtt_message_reaches_another_node_needs_mosquitto() {
     let user = User::new();
     let _dev = start_dev(&user);

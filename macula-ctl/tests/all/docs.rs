@@ -36,12 +36,13 @@ const LONG_RUNNING: [&str; 11] = [
 ];
 
 macro_rules! pages {
-    ($($test:ident: $page:literal;)+) => {
+    ($($(#[$attribute:meta])? $test:ident: $page:literal;)+) => {
         /// Each page with the name of its test.
         const PAGES: &[(&str, &str)] = &[$(($page, stringify!($test))),+];
 
         $(
             #[test]
+            $(#[$attribute])?
             fn $test() {
                 Terminals::follow(&read($page));
             }
@@ -50,6 +51,7 @@ macro_rules! pages {
 }
 
 pages! {
+    #[ignore = "needs mosquitto"]
     readme_needs_mosquitto: "README.md";
     commands: "docs/reference/commands.md";
     discovery: "docs/reference/discovery.md";
@@ -62,24 +64,33 @@ pages! {
     scopes: "docs/reference/scopes.md";
     links: "docs/reference/links.md";
     bridges: "docs/reference/bridges.md";
+    #[ignore = "needs mosquitto"]
     mqtt_needs_mosquitto: "docs/reference/mqtt.md";
+    #[ignore = "needs curl"]
     http_needs_curl: "docs/reference/http.md";
+    #[ignore = "needs curl"]
     graphql_needs_curl: "docs/reference/graphql.md";
     policy: "docs/reference/policy.md";
+    #[ignore = "needs curl"]
     console_needs_curl: "docs/reference/console.md";
     state: "docs/reference/state.md";
     coordination: "docs/reference/coordination.md";
+    #[ignore = "needs curl"]
     history_needs_curl: "docs/reference/history.md";
     monitoring: "docs/reference/monitoring.md";
     performance: "docs/reference/performance.md";
     fleet: "docs/reference/remote-admin.md";
+    #[ignore = "needs mosquitto"]
     provisioning_needs_mosquitto: "docs/reference/provisioning.md";
     rust_program: "docs/start/rust-program.md";
+    #[ignore = "needs mosquitto"]
     migration_needs_mosquitto: "docs/start/replace-mosquitto.md";
     concepts: "docs/concepts/mesh.md";
     cluster: "docs/how-to/run-a-cluster.md";
+    #[ignore = "needs curl"]
     troubleshooting_needs_curl: "docs/how-to/troubleshoot.md";
     hardening: "docs/how-to/secure-a-mesh.md";
+    #[ignore = "needs mosquitto"]
     invitations_needs_mosquitto: "docs/how-to/invite-sites.md";
 }
 

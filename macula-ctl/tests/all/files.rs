@@ -73,6 +73,7 @@ fn change_pair(user: &User, addr: &str, chain_setting: &str, key_setting: &str) 
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn gateway_swaps_certificate_and_key_atomically_needs_openssl() {
     let user = User::new();
     make_pairs(&user, &["first", "second"]);
@@ -82,6 +83,7 @@ fn gateway_swaps_certificate_and_key_atomically_needs_openssl() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn admin_port_swaps_certificate_and_key_atomically_needs_openssl() {
     let user = User::new();
     make_pairs(&user, &["first", "second"]);
@@ -141,6 +143,7 @@ fn windows_passphrase_file_protects_a_new_key() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn new_files_belong_to_the_directory_owner_needs_root() {
     fn assert_owned(path: &Path) {
         assert_eq!(path.metadata().unwrap().uid(), SERVICE, "{}", path.display());

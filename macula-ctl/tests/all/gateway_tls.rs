@@ -68,6 +68,7 @@ fn handshake(user: &User, options: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn revoked_certificate_is_disconnected_and_cannot_resume_needs_openssl() {
     let user = User::new();
     follow_manual(&user, "-CAkey");
@@ -102,6 +103,7 @@ fn revoked_certificate_is_disconnected_and_cannot_resume_needs_openssl() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn generated_rsa_certificate_keeps_its_key_needs_openssl() {
     let user = User::new();
     let public_key = || {
@@ -123,6 +125,7 @@ fn generated_rsa_certificate_keeps_its_key_needs_openssl() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn configured_rsa_certificate_serves_only_clients_that_need_it_needs_openssl() {
     let user = User::new();
     for (name, key) in [("ec", "ec -pkeyopt ec_paramgen_curve:P-256"), ("rsa", "rsa:2048")] {
@@ -153,6 +156,7 @@ fn configured_rsa_certificate_serves_only_clients_that_need_it_needs_openssl() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn records_are_limited_on_request_or_by_setting_needs_openssl() {
     let user = User::new();
     let _node = start(&user, "node", &[]);

@@ -70,6 +70,7 @@ fn assert_refuses(user: &User) {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn member_of_a_mesh_survives_the_loss_of_any_restricting_file_needs_openssl() {
     let user = User::new();
     let home = user.home();
@@ -122,6 +123,7 @@ fn member_of_a_mesh_survives_the_loss_of_any_restricting_file_needs_openssl() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn saved_setting_survives_the_loss_of_the_file_that_it_names_needs_openssl() {
     let user = User::new();
     let home = user.home();

@@ -64,6 +64,7 @@ fn metrics_format_is_negotiated() {
 /// Validates the metrics and the alert rules with Prometheus' own checker.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "needs promtool"]
 fn metrics_and_alert_rules_are_valid_needs_promtool() {
     let user = User::new();
     let node = user.start("node", &[]);

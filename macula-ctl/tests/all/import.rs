@@ -111,6 +111,7 @@ fn one_user_can_take_all_connections() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn retained_dollar_topics_are_copied_if_they_are_named_needs_mosquitto() {
     let house = House::new("connection c\naddress 127.0.0.1:1\ntopic $cloud/# in\n", None);
     let mosquitto = house.start_mosquitto();
@@ -129,6 +130,7 @@ fn retained_dollar_topics_are_copied_if_they_are_named_needs_mosquitto() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
     // More messages than mosquitto queues for a client that acknowledges them one by one.
     let house = House::new("max_queued_messages 100\n", None);
@@ -157,6 +159,7 @@ fn retained_messages_survive_the_takeover_of_the_port_needs_mosquitto() {
 }
 
 #[test]
+#[ignore = "needs mosquitto and openssl"]
 fn listeners_admit_the_same_clients_as_mosquitto_needs_mosquitto_needs_openssl() {
     let house = House::new("", Some("user anna\ntopic home/#\nuser phone\ntopic phone/#\n"));
     let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
@@ -259,6 +262,7 @@ fn logins_of_the_home_assistant_add_on_keep_their_passwords() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn add_on_with_tls_and_a_customize_folder_is_imported_through_mapped_paths_needs_openssl() {
     let house = House::new("", None);
     let script = "mkdir -p ssl share/mosquitto && echo 'acl_file /share/mosquitto/acl' >share/mosquitto/acl.conf && \
@@ -347,6 +351,7 @@ const TOPICS: [&str; 20] = [
 ];
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn access_decisions_equal_those_of_mosquitto_needs_mosquitto() {
     let users = [None, Some("anna"), Some("ben"), Some("dr. who")];
     let (original, imported) = permissions(EXACT_ACL, &users, &["lamp", "plug.1", "anna"]);
@@ -355,6 +360,7 @@ fn access_decisions_equal_those_of_mosquitto_needs_mosquitto() {
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn approximated_rules_never_grant_more_needs_mosquitto() {
     let acl = format!("{EXACT_ACL}{NARROWED_ACL}user a+b\ntopic read end\n");
     let users = [None, Some("anna"), Some("ben")];

@@ -30,11 +30,13 @@ const SERVER: &str = "server";
 const SITE: &str = "van";
 
 #[test]
+#[ignore = "needs mosquitto and python3"]
 fn daily_work_needs_mosquitto_needs_python3() {
     Fleet::follow(&DAILY_WORK);
 }
 
 #[test]
+#[ignore = "needs mosquitto"]
 fn new_machines_needs_mosquitto() {
     Fleet::follow(&NEW_MACHINES);
 }

@@ -186,6 +186,7 @@ async fn clearing_message_from_the_broker_keeps_its_retain_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs mosquitto"]
 async fn two_meshes_share_retained_values_needs_mosquitto() {
     for protocol in PROTOCOLS {
         let mosquitto = Mosquitto::start();

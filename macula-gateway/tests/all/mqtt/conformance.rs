@@ -12,6 +12,7 @@ use super::probe::{Connect, Probe};
 use crate::support::Gateway;
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn leading_wildcards_skip_dollar_topics_needs_mosquitto() {
     compare(async |port| {
         let mut seen = vec![];
@@ -32,6 +33,7 @@ async fn leading_wildcards_skip_dollar_topics_needs_mosquitto() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn will_cannot_publish_to_sys_topics_needs_mosquitto() {
     compare(async |port| {
         let mut seen = vec![];
@@ -53,6 +55,7 @@ async fn will_cannot_publish_to_sys_topics_needs_mosquitto() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn maximum_packet_size_is_respected_needs_mosquitto() {
     compare(async |port| {
         let mut seen = vec![];

@@ -22,6 +22,7 @@ async fn run(program: &str, gateway: &Gateway, arguments: &[&str]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn cli_publish_reaches_application_needs_mosquitto() {
     let gateway = Gateway::mqtt().await;
     let mut rooms = gateway.node.subscribe("home.*").await.unwrap();
@@ -61,6 +62,7 @@ async fn messages_to_new_topics_keep_their_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn cli_subscriber_receives_retained_value_needs_mosquitto() {
     let gateway = Gateway::mqtt().await;
     gateway.node.publish_retained(Publish::new("home.light", "on").unwrap()).await.unwrap();
@@ -70,6 +72,7 @@ async fn cli_subscriber_receives_retained_value_needs_mosquitto() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn control_characters_do_not_disconnect_a_subscriber_needs_mosquitto() {
     let gateway = Gateway::mqtt().await;
     let payload = Payload::new("on").content_type("text/plain;\tq=1").header("mqtt-response-topic", "a\nb");
@@ -81,6 +84,7 @@ async fn control_characters_do_not_disconnect_a_subscriber_needs_mosquitto() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn cli_subscriber_receives_statistics_needs_mosquitto() {
     let gateway = Gateway::mqtt().await;
     let arguments = ["-C", "5", "-t", "$SYS/#", "-F", "%t"];
@@ -89,6 +93,7 @@ async fn cli_subscriber_receives_statistics_needs_mosquitto() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn cli_request_calls_procedure_needs_mosquitto() {
     let gateway = Gateway::mqtt().await;
     let add = |call: Call| async move {

@@ -13,7 +13,7 @@ pub(super) const LEVELS: [u8; 2] = [4, 5];
 
 /// Runs `scenario` against mosquitto and against the gateway, and asserts that both send the same packets.
 ///
-/// Callers must have `needs_mosquitto` in their name or module name.
+/// Callers must be ignored, and have `needs_mosquitto` in their name or module name.
 pub(super) async fn compare(scenario: impl AsyncFn(u16) -> Vec<String>) {
     let gateway = Gateway::mqtt().await;
     let mosquitto = Mosquitto::start();

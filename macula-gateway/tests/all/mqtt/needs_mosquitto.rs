@@ -7,6 +7,7 @@ use super::mosquitto::{LEVELS, compare};
 use super::probe::{Connect, Probe, block, text};
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn all_qos_combinations() {
     compare(async |port| {
         let mut seen = vec![];
@@ -31,6 +32,7 @@ async fn all_qos_combinations() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn retained_messages() {
     compare(async |port| {
         let mut seen = vec![];
@@ -51,6 +53,7 @@ async fn retained_messages() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn unsubscribe_leaves_other_subscriptions() {
     compare(async |port| {
         let mut seen = vec![];
@@ -75,6 +78,7 @@ async fn unsubscribe_leaves_other_subscriptions() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn unmatched_and_reserved_topics() {
     compare(async |port| {
         let mut seen = vec![];
@@ -97,6 +101,7 @@ async fn unmatched_and_reserved_topics() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn protocol_errors_close_the_connection() {
     let nothing: &[(u8, &[u8])] = &[
         (0x10, b"\0\x04MQTT\x04\x02\0\x3C\0\x01c"),
@@ -129,6 +134,7 @@ async fn protocol_errors_close_the_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn a_session_outlives_its_connection() {
     compare(async |port| {
         let mut seen = vec![];
@@ -159,6 +165,7 @@ async fn a_session_outlives_its_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs mosquitto"]
 async fn a_will_is_published_when_a_client_disappears() {
     compare(async |port| {
         let mut seen = vec![];
