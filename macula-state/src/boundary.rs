@@ -32,6 +32,16 @@ pub trait ScopeBoundary: Send + Sync + 'static {
     /// Returns a value as signed by this node at the time `at`, with its expiry moved by `shift_ms`.
     fn reissue(&self, name: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes>;
 
+    /// Returns the name that a value has in the scope, if this node has written it outside the scope's names.
+    fn moved_name(&self, _name: &Name, _value: &Bytes) -> Option<Name> {
+        None
+    }
+
+    /// Returns whether the mesh should get the originals of the values that have [moved](Self::moved_name).
+    fn offers_originals(&self) -> bool {
+        true
+    }
+
     /// Records for later runs whether this node's value has yet to be compared with that of the replicas.
     fn set_uncompared(&self, _name: &Name, _is_uncompared: bool) {}
 

@@ -217,12 +217,35 @@ impl<T: Transport> SharedState<T> {
         if reviewed.replace((generation, allowed)).is_some_and(|(_, before)| before < allowed) {
             sides.mesh.replica.lock().resynchronize(self.inner.now());
         }
+        self.discard_originals(sides);
         let own_writes = sides.link.own_writes.lock();
         for id in sides.mesh.sealed_ids().iter().chain(&sides.scope.sealed_ids()) {
             self.join_sides(sides, &own_writes, id);
             let register = sides.scope.register(id);
             if register.raw().is_some_and(|value| boundary.is_orphan(&id.name, value)) {
                 self.reissue(sides, sides.scope, id, &register, register.next_time(), 0);
+            }
+        }
+    }
+
+    /// Forgets this node's values from before its scope that have been copied into it, unless the mesh should get them.
+    fn discard_originals(&self, sides: Sides<'_>) {
+        let boundary = sides.boundary();
+        for id in sides.mesh.sealed_ids() {
+            let original = sides.mesh.register(&id);
+            let Some(name) = original.raw().and_then(|value| boundary.moved_name(&id.name, value)) else {
+                continue;
+            };
+            let copy = sides.scope.register(&sealed_id(&name));
+            let is_copied = copy.raw().is_some() && copy.stamp().unix() >= original.stamp().unix();
+            let access =
+                Access { peer: self.inner.me, realm: boundary.realm(), action: Action::Publish(&id.name) };
+            let is_offered = boundary.offers_originals() && self.inner.gate.check_further(access).is_ok();
+            if !is_offered
+                && (is_copied || original.is_tombstone() || original.is_expired(self.inner.now().unix))
+            {
+                sides.mesh.replica.lock().discard(&id);
+                self.inner.to_save.notify_one();
             }
         }
     }

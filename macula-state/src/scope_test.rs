@@ -108,6 +108,14 @@ impl ScopeBoundary for Host {
         self.may_leave(name, false)
     }
 
+    fn moved_name(&self, name: &Name, _: &Bytes) -> Option<Name> {
+        format!("van.{}", name.as_str().strip_prefix("earlier.")?).parse().ok()
+    }
+
+    fn offers_originals(&self) -> bool {
+        false
+    }
+
     fn is_orphan(&self, _: &Name, _: &Bytes) -> bool {
         false
     }
@@ -209,6 +217,22 @@ async fn values_are_signed_only_once_they_may_leave_their_node() {
     assert_eq!(server.read("van.command"), "open");
     site.go_online().await;
     assert_eq!([site.read("van.command"), site.read("local"), server.read("local")], ["open!", "on", ""]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_original_is_discarded_only_once_the_scope_has_its_copy() {
+    let [server, site] = Node::pair(0);
+    let state = &site.running.node;
+    site.write("van.stale", "older", None).await;
+    for name in ["earlier.copied", "earlier.stale", "earlier.missed"] {
+        let written = Written { at: state.time(), by: site.host.id, number: 1, until: None };
+        state.seal(server.realm(), &name.parse().unwrap(), encode(written, "on!"), written).await.unwrap();
+    }
+    site.write("van.copied", "on", None).await;
+    state.discard_originals(state.sides().unwrap());
+    site.go_online().await;
+    let names = ["earlier.copied", "earlier.stale", "earlier.missed", "van.copied"];
+    assert_eq!(names.map(|name| server.read(name)), ["", "on!", "on!", "on!"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -280,6 +280,13 @@ impl Replica {
         }
     }
 
+    /// Evicts an object unless it is in use, even if no replica has it.
+    pub(crate) fn discard(&mut self, id: &ObjectId) {
+        if !self.is_used(id) {
+            self.evict(id);
+        }
+    }
+
     /// Evicts an unused object from memory and from the disk.
     fn evict(&mut self, id: &ObjectId) {
         let following = self.follows.following[id.shard().index()].remove(id);

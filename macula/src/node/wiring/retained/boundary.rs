@@ -125,6 +125,14 @@ impl ScopeBoundary for ValueBoundary {
             && (!self.is_imported(topic) || self.was_published_in_scope(value))
     }
 
+    fn moved_name(&self, topic: &Name, value: &Bytes) -> Option<Name> {
+        self.member.first_scoped_name(topic).filter(|_| self.reader.publisher(value) == Some(self.member.me))
+    }
+
+    fn offers_originals(&self) -> bool {
+        !self.member.is_from_image
+    }
+
     fn set_uncompared(&self, topic: &Name, is_uncompared: bool) {
         self.member.file.set_uncompared(topic, is_uncompared);
     }

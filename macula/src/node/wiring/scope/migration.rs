@@ -1,6 +1,7 @@
 //! Copies a site's retained values to their new names when its scope is switched on or changed.
 //!
-//! The originals are cleared only under the names that are reserved for the site.
+//! The originals are cleared only under the names that are reserved for the site. Shared state discards the node's own
+//! copies of those that the mesh should not get.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,17 +79,25 @@ impl ScopeMember {
         }
     }
 
+    /// Returns the name that a `topic` gets in this scope, unless it is shared or belongs to a scope already.
+    pub(crate) fn first_scoped_name(&self, topic: &Name) -> Option<Name> {
+        let root = self.scope.prefix().as_str().trim_end_matches(|c| c != '.');
+        if topic.as_str().starts_with(root) {
+            return None;
+        }
+        self.scope.mesh_name(topic).ok().filter(|new| new != topic)
+    }
+
     /// Copies the values that this node has published, and those of public nodes on topics that are now imported.
     async fn copy_from_mesh(&self, core: &Core, pattern: &Pattern) -> bool {
         let scope = &self.scope;
         let is_public = |it: &&Member| it.network().is_some_and(|it| it.reachability == Reachability::Public);
         let servers: BTreeSet<NodeId> =
             core.membership.members().iter().filter(is_public).map(Member::id).collect_tree();
-        let root = scope.prefix().as_str().trim_end_matches(|c| c != '.');
         let rename = |topic: &Name, publisher: &NodeId| {
-            let new = scope.mesh_name(topic).ok().filter(|new| new != topic)?;
+            let new = self.first_scoped_name(topic)?;
             let is_imported = servers.contains(publisher) && scope.may_enter(scope.realm(), &new);
-            ((*publisher == self.me || is_imported) && !topic.as_str().starts_with(root)).then_some(new)
+            (*publisher == self.me || is_imported).then_some(new)
         };
         core.pubsub.copy_retained(scope.realm(), pattern, &rename).await
     }
