@@ -60,6 +60,8 @@ impl WrittenTime {
 
     fn parse(text: &str, now: UnixMillis) -> Option<Self> {
         let unix_ms = match text.parse::<u64>() {
+            // As milliseconds, a date and time such as 202701041200 would be in the 1970s.
+            Ok(190_000_000_000..220_000_000_000) => return None,
             Ok(ms @ (0 | 100_000_000_000..100_000_000_000_000)) => ms,
             Ok(seconds @ 1_000_000_000..100_000_000_000) => seconds * 1_000,
             // It may be a year, a date without dashes, or in another unit.
@@ -79,7 +81,7 @@ impl FromStr for WrittenTime {
 
     fn from_str(text: &str) -> Result<Self, String> {
         Self::parse(text.trim(), SystemClock::default().unix()).ok_or_else(|| {
-            "expected an age such as `2h` or `2 hours ago`, `now`, a date such as `today`, `yesterday`, `2026-03-01` or \
+            "expected an age such as `2h` or `2 hours ago`, `now`, a date such as `today 8:00`, `yesterday`, `2026-03-01` or \
              `2026-03-01T14:30+01:00` (UTC by default), or a Unix time in seconds or milliseconds"
                 .into()
         })
@@ -110,6 +112,7 @@ fn parse_date(text: &str, now: UnixMillis) -> Option<WrittenTime> {
     let (time, zone) = time.split_at(time.find(['Z', 'U', '+', '-', ' ']).unwrap_or(time.len()));
     let time = if time.is_empty() { "00:00" } else { time };
     let lacks_zone = zone.is_empty();
+    let time = if time.find(':') == Some(1) { format!("0{time}") } else { time.to_owned() };
     let seconds = if time.len() == "00:00".len() { ":00" } else { "" };
     let mut zone = match zone.trim() {
         "" | "UTC" => "Z".to_owned(),
@@ -195,6 +198,7 @@ mod tests {
             ("1 Day Ago", "02-28T23:30", false),
             ("today", "03-01T00:00", true),
             ("Yesterday 14:30", "02-28T14:30", true),
+            ("today 8:00", "03-01T08:00", true),
             ("today +01:00", "03-01T23:00", false),
             ("yesterday UTC", "02-28T00:00", false),
             ("2026-03-01 14:30", "03-01T14:30", true),
@@ -211,9 +215,18 @@ mod tests {
 
     #[test]
     fn ambiguous_times_are_refused() {
-        for text in
-            ["", "2026", "20260301", "1.5", "-3", "01/03/2026", "2026-02-30", "14:30", "1772323200000000"]
-        {
+        for text in [
+            "",
+            "2026",
+            "20260301",
+            "202603011200",
+            "1.5",
+            "-3",
+            "01/03/2026",
+            "2026-02-30",
+            "14:30",
+            "1772323200000000",
+        ] {
             assert!(parse_time(text).is_err(), "{text}");
         }
     }
