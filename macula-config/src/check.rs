@@ -90,7 +90,9 @@ pub fn named_files(config: &Config, keys: &[&str], scrutiny: Scrutiny) -> Vec<Co
         let key_file = setting("quic.key_file", &config.quic.key_file);
         checker.report(startup::openable(key_file, false).filter(|_| keys.contains(&key_file.key)));
     }
-    checker.report(listener_findings(config, keys));
+    if scrutiny == Scrutiny::Change || !config.supervision.partial_start {
+        checker.report(listener_findings(config, keys));
+    }
     let selected = |key, path| setting(key, path).path.filter(|_| keys.contains(&key));
     let passphrase_file = selected("security.passphrase_file", &config.security.passphrase_file);
     if let Some(Err(error)) = passphrase_file.map(read_passphrase) {

@@ -20,6 +20,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use crate::schema::key::raw;
+pub use crate::source::versioned::portable_line;
 use crate::source::{line_of, read_text};
 use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, Origin, Raw, Value};
 

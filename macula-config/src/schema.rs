@@ -539,6 +539,10 @@ schema! {
 
         /// Time window over which restarts count towards `restarts_max`.
         restart_window: Duration = duration(ms(100), HOUR), Some("10s"), STARTUP;
+
+        /// Whether the node starts even if a listener of its gateway or console cannot open, or lacks one of its files.
+        /// It then keeps trying, and `health` names the cause. An unusable users file or client CA admits no client.
+        partial_start: bool = Kind::Flag, Some("false"), Change::Live;
     }
 
     /// Logging and tracing.

@@ -4,6 +4,7 @@ pub(crate) mod encoding;
 mod env;
 pub(crate) mod file;
 pub(crate) mod path;
+pub(crate) mod versioned;
 
 use std::fmt::Display;
 use std::fs::File;
@@ -101,6 +102,7 @@ impl RawConfig {
     /// Reads TOML from a string. `path` names the source in errors, and is the base for relative paths in it.
     pub fn text(mut self, path: impl Into<PathBuf>, text: &str) -> Self {
         let path = Arc::new(path.into());
+        let text = &*versioned::unmarked(text);
         let origin = |at: usize| Origin::File { path: path.clone(), line: line_of(text, at) };
         let (table, errors) = parse_toml(text);
         let line = |error: &toml::de::Error| line_of(text, error.span().map_or(0, |span| span.start));

@@ -49,7 +49,7 @@ pub(crate) use backup::{Backup, Restore};
 pub(crate) use clients::{Clients, ClientsCommand, GatewayScope, UserCommand};
 pub(crate) use discovery::{Check, Join, SeedsCommand};
 pub(crate) use durable::{DurableCommand, OutboxArgs, OutboxCommand, WhenFull};
-pub(crate) use fleet::{FleetApply, FleetCommand, FleetImage, FleetInit};
+pub(crate) use fleet::{FleetApply, FleetCommand, FleetImage, FleetInit, FleetJoin};
 pub(crate) use groups::{
     ElectionCommand, History, HistoryOptions, LockCommand, LockRun, LogCommand, LogConsume, LogHistory,
     MemberArgs, Named, RaftCommand,

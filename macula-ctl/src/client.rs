@@ -289,8 +289,9 @@ impl Client {
 
     fn no_node(&self, error: &io::Error) -> CliError {
         let socket = self.socket.display();
-        let start = "start a node with `macula_ctl start`, list running nodes with `macula_ctl nodes`, or select \
-             one with --node";
+        let start = crate::service::start_advice(
+            "start a node with `macula_ctl start`, list running nodes with `macula_ctl nodes`, or select one with --node",
+        );
         let (message, hint) = match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 (format!("no node is running behind {socket}"), start.into())

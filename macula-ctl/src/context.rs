@@ -17,7 +17,7 @@ use crate::client::Client;
 use crate::commands::ids;
 use crate::error::{CliError, Kind};
 use crate::socket_discovery::{self, NodeSocket};
-use crate::sys;
+use crate::{service, sys};
 
 /// Name of a node that was started without `--name`.
 pub(crate) const DEFAULT_NAME: &str = "node";
@@ -234,7 +234,7 @@ async fn by_address(address: &str) -> Result<PathBuf, CliError> {
 async fn others() -> String {
     let names: Vec<_> = running().await.unwrap_or_default().into_iter().map(|node| node.name).collect();
     if names.is_empty() {
-        "`macula_ctl start` starts a node".into()
+        service::start_advice("`macula_ctl start` starts a node").into()
     } else {
         format!(
             "select one of these with --node: {}; `macula_ctl context set NAME` saves the choice",

@@ -21,6 +21,7 @@ mod panics;
 mod passphrase;
 mod reexec;
 mod scratch_dir;
+mod service;
 mod signals;
 mod socket_discovery;
 mod spelling;
@@ -72,9 +73,9 @@ fn main() -> ExitCode {
     let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            output::say(&format!("error: {error}"));
+            output::say(&service::with_installed_manual(&format!("error: {error}")));
             if let Some(hint) = error.hint() {
-                output::say(&format!("  try: {hint}"));
+                output::say(&service::with_installed_manual(&format!("  try: {hint}")));
             }
             output::failed(&error);
             ExitCode::from(error.exit_code())

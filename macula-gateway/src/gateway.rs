@@ -64,7 +64,8 @@ impl WithGateway for NodeBuilder {
 ///
 /// # Errors
 /// Returns a [`GatewayError`] if a listener cannot be bound or lacks its certificate, if the configured users
-/// file is missing, or if the node already has a gateway. No listener stays open in that case.
+/// file is missing, or if the node already has a gateway. No listener stays open in that case. With
+/// `supervision.partial_start`, the errors of listeners and files appear in the health report instead.
 pub fn open(node: &Node) -> Result<(), GatewayError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let weak = node.downgrade();

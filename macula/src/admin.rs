@@ -13,13 +13,18 @@ use tokio::time::{Instant, timeout};
 
 use crate::node::wiring::admin;
 pub use crate::node::wiring::admin::RemoteAdminError;
-use crate::{BoxFuture, Operator};
+use crate::{BoxFuture, Node, Operator};
 
 /// Maximum time for reaching a node and receiving its decision.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Minimum interval between reports of refused requests, which any member can cause.
 const REFUSAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Records for the health report why `admin.http` is not served as configured, or with `None` that it is.
+pub fn set_http_error(node: &Node, error: Option<String>) {
+    *node.inner.admin.http_error.lock() = error;
+}
 
 /// Remote administration.
 impl Operator<'_> {

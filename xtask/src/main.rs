@@ -18,6 +18,7 @@ mod house;
 mod installed;
 mod internet;
 mod machine;
+mod machines;
 mod mesh;
 mod nat;
 mod os;
@@ -40,7 +41,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Parts that are not written in Rust", &["web", "clients", "plugins"]),
     ("Faults and scale", &["sim", "chaos", "torture", "nat", "house", "proof", "fuzz"]),
     ("Measurements", &["bench", "coverage"]),
-    ("Releases", &["compat", "cross", "alone", "installed", "dist", "bare", "pods", "film"]),
+    ("Releases", &["compat", "cross", "alone", "installed", "dist", "bare", "machines", "pods", "film"]),
 ];
 
 #[derive(Parser)]
@@ -115,6 +116,8 @@ enum Task {
     Dist(dist::Options),
     /// Test each installation method on a fresh Debian system
     Bare(bare::Options),
+    /// Follow the manual on Debian machines that run the package under systemd, with reboots. Needs root
+    Machines(machines::Options),
     /// Run the Kubernetes chart's pods in Linux namespaces and test scaling, rolling updates and volume loss
     Pods(pods::Options),
     /// Record the first five minutes of the guide as an animation
@@ -151,6 +154,7 @@ fn main() -> ExitCode {
         Some(Task::House(options)) => house::run(&root, options),
         Some(Task::Dist(options)) => dist::run(&root, options),
         Some(Task::Bare(options)) => bare::run(&root, options),
+        Some(Task::Machines(options)) => machines::run(&root, options),
         Some(Task::Pods(options)) => pods::run(&root, options),
         Some(Task::Film(options)) => film::run(&root, options),
         Some(Task::Wire) => tools::wire(&root),

@@ -39,7 +39,10 @@ and all errors are reported together.
 they name: certificates, keys, the policy, users and links. Keys marked *live* can be changed while the node runs.
 
 A setting that has no effect, such as `tunnel.listen` while tunnels are off, gets a warning from `config check` and at startup.
-`health` lists it for as long as that is so.
+`health` lists it for as long as that is so. It also warns if the file has been edited, and the node has yet to restart.
+
+An unknown key stops the start. In a file that earlier releases must read too, begin the line of a new key with `#!0.5.0`
+and a space. Release 0.5.0 and later ones read the rest of that line, and the others take it for a comment.
 
 ## Saved values
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use macula_transport::file::create_adopted;
 use macula_trust::last_good::LastGood;
 
-use super::parse_toml;
+use super::{parse_toml, read_text};
 use crate::data_dir::BaseDirs;
 use crate::{Config, ConfigError, Entry, Origin, RawConfig};
 
@@ -136,6 +136,42 @@ impl Config {
         Ok(recovered)
     }
 
+    /// Describes the changes to this configuration's files that have yet to take effect. It quotes no value, and
+    /// blocks on disk I/O.
+    pub fn pending_file_changes(&self) -> Vec<String> {
+        // A pipe cannot be read again.
+        let files = self.files.iter().filter(|file| file.path.is_file());
+        files
+            .filter_map(|file| Some(format!("{} {}", file.path.display(), self.pending_change(file)?)))
+            .collect()
+    }
+
+    fn pending_change(&self, file: &SourceFile) -> Option<String> {
+        let text = match read_text(&file.path) {
+            Ok(text) if text == file.text => return None,
+            Ok(text) => text,
+            Err(cause) => return Some(format!("can no longer be read: {cause}")),
+        };
+        let (old, old_errors) = RawConfig::new().text(&file.path, &file.text).resolve();
+        let (new, new_errors) = RawConfig::new().text(&file.path, &text).resolve();
+        if new_errors.len() > old_errors.len() {
+            return Some(
+                "has changed since the start, and has a mistake that would stop the next one".into(),
+            );
+        }
+        let mut keys = Vec::new();
+        for ((old, new), running) in old.entries().into_iter().zip(new.entries()).zip(self.entries()) {
+            let is_overridden =
+                !matches!(running.origin, Origin::Default | Origin::File { .. } | Origin::Runtime);
+            // A node that has enrolled needs no other ticket, and one that waits says why.
+            let is_later_ticket = old.key.name == "bootstrap.ticket" && old.origin != Origin::Default;
+            if new.value != old.value && new.value != running.value && !is_overridden && !is_later_ticket {
+                keys.push(format!("`{}`", new.key.name));
+            }
+        }
+        (!keys.is_empty()).then(|| format!("has changed since the start, in {}", keys.join(", ")))
+    }
+
     /// Returns whether `file` selects the data directory.
     fn is_located_by(&self, file: &SourceFile) -> bool {
         let mut origins = LOCATION_KEYS.into_iter().filter_map(|key| Some(self.entry(key).ok()?.origin));
@@ -183,6 +219,23 @@ mod tests {
             }
             assert_eq!([start("# defaults"), start("")], [fresh.clone(), fresh], "{location}");
         }
+    }
+
+    #[test]
+    fn only_edits_that_a_restart_would_apply_are_pending() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("macula.toml");
+        fs::write(&path, "routing.k = 8").unwrap();
+        let mut config = RawConfig::new().file(&path).set("node.name", "van").build().unwrap();
+        config.set("log.level", "debug").unwrap();
+        let pending = |text: &str| {
+            fs::write(&path, text).unwrap();
+            config.pending_file_changes().concat()
+        };
+        assert_eq!(pending("# mine\nnode.name = 'shop'\nlog.level = 'debug'\n[routing]\nk = 8"), "");
+        assert!(pending("routing.k = 9").ends_with("in `routing.k`"));
+        assert!(pending("").ends_with("in `routing.k`"));
+        assert!(pending("routing.k = 8\nrouting.j = 8").contains("has a mistake"));
     }
 
     #[test]

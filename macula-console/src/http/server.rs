@@ -115,6 +115,16 @@ impl HttpServer {
             self.sign_in_limiter.register(registry);
             registry.register("sign_ins", "Successful browser sign-ins", self.signed_in.clone());
         });
+        match self.open_first(shared, node) {
+            Err(error) if node.operator().config().supervision.partial_start => {
+                macula::admin::set_http_error(node, Some(error.to_string()));
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    fn open_first(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
         let config = node.operator().config();
         if let (None, Some(chain)) = (config.admin.http, &config.admin.https_cert_file) {
             // No listener needs the files yet, but report errors in them at startup.
@@ -141,6 +151,7 @@ impl HttpServer {
             self.tokens.retry_save();
             self.streams.recheck();
             let port = self.change(shared, &node).await;
+            macula::admin::set_http_error(&node, port.as_ref().err().map(ToString::to_string));
             let now = match port.and(self.reload_certificate()) {
                 Ok(()) => String::new(),
                 Err(error) => error.to_string(),

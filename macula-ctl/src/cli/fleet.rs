@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::mesh::StoppedNodeArgs;
-use super::values::{duration, lifetime, size};
+use super::values::{duration, lifetime, path, size};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FleetCommand {
@@ -18,6 +18,11 @@ pub(crate) enum FleetCommand {
     Init(FleetInit),
     /// Print the configuration for all boards, with a new ticket
     Image(FleetImage),
+    /// Make a board that already serves MQTT devices a site, with its ports, users and retained values
+    ///
+    /// Run it on the board. It combines site.toml with the node's configuration, and takes the node out of a mesh of its
+    /// own. It stops and starts the Debian package's service. Any other node must be stopped first.
+    Join(FleetJoin),
     /// Show how a file differs from the applied one
     Diff {
         /// Fleet file
@@ -96,6 +101,26 @@ pub(crate) struct FleetImage {
     /// Keep the ticket valid when this node is restored from a backup
     #[arg(long)]
     pub(crate) survive_restore: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FleetJoin {
+    /// The site.toml of the fleet's server
+    #[arg(value_parser = path)]
+    pub(crate) site_file: PathBuf,
+    /// Configuration file of the board's node
+    #[arg(long, value_name = "FILE", value_parser = path, default_value = crate::service::CONFIG_FILE)]
+    pub(crate) config: PathBuf,
+    /// First import the configuration and the retained messages of the running mosquitto
+    #[arg(long, value_name = "FILE", value_parser = path, num_args = 0..=1)]
+    #[arg(default_missing_value = crate::sys::file::MOSQUITTO_CONF)]
+    pub(crate) mosquitto: Option<PathBuf>,
+    /// User at mosquitto who may read all topics. The password is prompted for, or read from stdin
+    #[arg(long, value_name = "NAME", requires = "mosquitto")]
+    pub(crate) user: Option<String>,
+    /// Join even if the board's access rules, bridges or other members stop working
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -3,6 +3,7 @@
 mod apply;
 mod image;
 mod init;
+mod join;
 mod replace;
 
 use hyper::Method;
@@ -29,6 +30,7 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
     match command {
         FleetCommand::Init(args) => init::init(&node().await?, &args).await,
         FleetCommand::Image(args) => print_file(&image::configuration(&node().await?, &args).await?),
+        FleetCommand::Join(args) => join::join(global, &args).await,
         FleetCommand::Diff { file } => apply::diff(&node().await?, &file).await,
         FleetCommand::Apply(args) => apply::apply(&node().await?, &args).await,
         FleetCommand::Show => match node().await?.get(ROUTE).await? {

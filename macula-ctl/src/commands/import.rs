@@ -26,11 +26,13 @@ mod tests;
 mod transaction;
 
 use std::fmt::Display;
+use std::fs;
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
 
 use macula::config::{ConfigErrors, RawConfig};
+use macula::data_dir::file::adopt;
 use macula::mesh::MeshError;
 use macula::{Node, NodeId, StartError};
 use serde::Serialize;
@@ -42,15 +44,15 @@ use self::transaction::Transaction;
 use super::start::misconfigured;
 use crate::cli::{ImportCommand, ImportMosquitto, PathMapping};
 use crate::error::{CliError, Kind};
-use crate::sys::file::shell_word;
-use crate::{output, stderr};
+use crate::sys::file::{share_with_group_of, shell_word};
+use crate::{output, service, stderr};
 
 /// Name of the closed mesh that the new node founds.
 const MESH_NAME: &str = "home";
 
 /// The result of an import.
 #[derive(Debug, Serialize)]
-struct Report {
+pub(super) struct Report {
     files: Vec<String>,
     data_dir: String,
     not_converted: Vec<Note>,
@@ -67,12 +69,29 @@ pub(crate) async fn import(command: ImportCommand) -> Result<(), CliError> {
     output::one(&report, || report.text())
 }
 
-async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
+/// The parts of a broker's configuration that get files of their own.
+pub(super) struct Extras {
+    pub(super) has_rules: bool,
+    pub(super) has_bridges: bool,
+}
+
+/// Converts a configuration without writing anything.
+pub(super) fn preview(args: &ImportMosquitto) -> Result<Extras, CliError> {
+    let source = absolute(&args.file).map_err(CliError::io(args.file.display()))?;
+    let (conversion, _) = convert(&source, &args.to, &args.map_path)?;
+    Ok(Extras { has_rules: conversion.policy_file.is_some(), has_bridges: !conversion.bridges.is_empty() })
+}
+
+pub(super) async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
     let source = absolute(&args.file).map_err(CliError::io(args.file.display()))?;
     let directory = absolute(&args.to).map_err(CliError::io(args.to.display()))?;
     let config_file = directory.join("macula.toml");
     let data_dir = configured_data_dir(&config_file).unwrap_or_else(|| directory.join("data"));
-    let (mut conversion, plain_listener) = convert(&source, &directory, &args.map_path)?;
+    // A service may be unable to write beside its configuration.
+    let users_directory = data_dir_of(RawConfig::new().file(&config_file))
+        .filter(|own| *own == data_dir && !own.starts_with(&directory));
+    let empty = Conversion { directory: directory.clone(), users_directory, ..Conversion::default() };
+    let (mut conversion, plain_listener) = convert_into(empty, &source, &args.map_path)?;
     let generated = conversion.files.iter().map(|file| file.path.as_path());
     let paths: Vec<&Path> = [config_file.as_path()].into_iter().chain(generated).collect();
     if !args.force {
@@ -103,7 +122,12 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
         _ => None,
     };
     node.shutdown().await;
+    adopt_contents(&data_dir);
     written?;
+    for path in conversion.files.iter().map(|file| &file.path).chain([&config_file]).filter(|it| it.exists())
+    {
+        share_with_group_of(&data_dir, path).map_err(CliError::io(path.display()))?;
+    }
     transaction.commit();
 
     Ok(Report {
@@ -112,8 +136,21 @@ async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {
         not_converted: conversion.notes,
         retained,
         warnings,
-        start: format!("macula_ctl start --config {}", shell_word(&config_file.to_string_lossy())),
+        start: match service::uses(&config_file) {
+            true => "sudo systemctl disable --now mosquitto && sudo systemctl start macula".into(),
+            false => format!("macula_ctl start --config {}", shell_word(&config_file.to_string_lossy())),
+        },
     })
+}
+
+/// Gives the files that root has created in a service's data directory to the owner of that directory.
+fn adopt_contents(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        adopt(&entry.path());
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            adopt_contents(&entry.path());
+        }
+    }
 }
 
 /// Converts a configuration without writing anything. Also returns the broker's plain MQTT listener.
@@ -122,8 +159,15 @@ fn convert(
     directory: &Path,
     paths: &[PathMapping],
 ) -> Result<(Conversion, Option<SocketAddr>), CliError> {
+    convert_into(Conversion { directory: directory.into(), ..Conversion::default() }, source, paths)
+}
+
+fn convert_into(
+    mut conversion: Conversion,
+    source: &Path,
+    paths: &[PathMapping],
+) -> Result<(Conversion, Option<SocketAddr>), CliError> {
     let mut config = MosquittoConfig::read(source, paths)?;
-    let mut conversion = Conversion { directory: directory.into(), ..Conversion::default() };
     let listeners = listeners::convert(&mut config, &mut conversion)?;
     let users = passwords::convert(listeners.access.passwords.as_ref(), &mut conversion)?;
     bridges::convert(config.bridges, &config.global, &mut conversion);
@@ -137,8 +181,11 @@ fn convert(
 
 /// Returns the data directory from the environment or from the configuration that will be replaced.
 fn configured_data_dir(config_file: &Path) -> Option<PathBuf> {
-    let data_dir = |sources: RawConfig| absolute(sources.build().ok()?.node.data_dir.as_ref()?).ok();
-    data_dir(RawConfig::new().env()).or_else(|| data_dir(RawConfig::new().file(config_file)))
+    data_dir_of(RawConfig::new().env()).or_else(|| data_dir_of(RawConfig::new().file(config_file)))
+}
+
+fn data_dir_of(sources: RawConfig) -> Option<PathBuf> {
+    absolute(sources.build().ok()?.node.data_dir.as_ref()?).ok()
 }
 
 fn config_text(conversion: &Conversion, data_dir: &Path, id: Option<NodeId>) -> String {
@@ -193,7 +240,10 @@ async fn start_private_node(config_file: &Path, text: &str) -> Result<Node, CliE
     }
     let config = sources().build().map_err(|errors| misconfigured(&errors))?;
     let failed = |error: StartError| {
-        let hint = error.is_in_use().then(|| "stop that node and import again".to_owned());
+        let hint = error.is_in_use().then(|| match service::uses(config_file) {
+            true => "run `sudo systemctl stop macula`, and import again".to_owned(),
+            false => "stop that node and import again".to_owned(),
+        });
         CliError::start(format!("cannot prepare the data directory: {error}"), hint, error.is_in_use())
     };
     match macula::mesh::create(&config, MESH_NAME, &[]) {
@@ -218,6 +268,10 @@ fn invalid_result(errors: impl Display) -> CliError {
 
 impl Report {
     fn text(&self) -> String {
+        format!("{}\n\nstop mosquitto, then start the node:\n  {}", self.summary(), self.start)
+    }
+
+    pub(super) fn summary(&self) -> String {
         let mut lines: Vec<String> = self.files.iter().map(|file| format!("wrote {file}")).collect();
         lines.push(format!("the node's keys and data are in {}", self.data_dir));
         lines.extend(
@@ -233,7 +287,6 @@ impl Report {
             lines.push("\nnot converted, or only in part:".into());
             lines.extend(self.not_converted.iter().map(|note| format!("  {note}")));
         }
-        lines.push(format!("\nstop mosquitto, then start the node:\n  {}", self.start));
         lines.join("\n")
     }
 }

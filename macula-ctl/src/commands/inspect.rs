@@ -135,7 +135,8 @@ pub(crate) async fn nodes() -> Result<(), CliError> {
     let others: Vec<_> = others.collect();
     rows.extend(others);
     if rows.is_empty() && output::is_human_readable() {
-        output::say("no node is running; `macula_ctl start` starts one");
+        let advice = crate::service::start_advice("`macula_ctl start` starts one");
+        output::say(&format!("no node is running; {advice}"));
         return Ok(());
     }
     output::rows(&rows)

@@ -20,7 +20,7 @@ use crate::cli::{self, Global, StoppedNodeArgs};
 use crate::client::Client;
 use crate::error::{CliError, Kind};
 use crate::output::{self, count, size};
-use crate::{context, signals};
+use crate::{context, service, signals};
 
 /// Time that an interrupted restore gets to remove its files. Otherwise the next restore or start does.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,10 +116,11 @@ fn install(
     for file in external_files(&manifest, |file| !file.path.exists()) {
         text += &format!("\n  not in the backup, and missing on this machine: {file}");
     }
-    text += &format!(
-        "\n  next: make sure that the original node stays off, then `{}` with your usual options",
-        start_command(&config, &args.target, &manifest)
-    );
+    let start = match args.target.config.as_deref().is_some_and(service::uses) {
+        true => "`sudo systemctl start macula`".into(),
+        false => format!("`{}` with your usual options", start_command(&config, &args.target, &manifest)),
+    };
+    text += &format!("\n  next: make sure that the original node stays off, then {start}");
     if !args.alone {
         text += "\n  links, bridges, locks and logs wait until it has heard from the other members; if there are none, run \
                  `macula_ctl resume` once it is up";

@@ -18,7 +18,7 @@ use crate::error::CliError;
 use crate::logging::LogHandle;
 use crate::signals::stop_requested;
 use crate::sys::file::shell_word;
-use crate::{logging, output, reexec, stderr};
+use crate::{logging, output, reexec, service, stderr};
 
 /// JSON document that `start` prints once the node is running.
 #[derive(Debug, Serialize)]
@@ -33,7 +33,11 @@ struct Ready {
 pub(crate) async fn start(args: Start) -> Result<(), CliError> {
     reexec::prepare().map_err(CliError::io("cannot start the node's process"))?;
     let config = sources(&args)?.build().map_err(|errors| misconfigured(&errors))?;
-    let log = open_log(&saved::preview(&config)).or_else(|_| open_log(&config))?;
+    let preview = saved::preview(&config);
+    let log = open_log(&preview).or_else(|_| open_log(&config))?;
+    if args.config.as_deref().is_some_and(service::uses) {
+        service::await_addresses(&preview).await;
+    }
     if output::is_human_readable() {
         // Keep the startup log back until `announce` has printed its line.
         stderr::hold();
@@ -236,10 +240,13 @@ pub(super) fn misconfigured(errors: &ConfigErrors) -> CliError {
             other => other.to_string(),
         })
         .collect();
-    CliError::usage(
-        lines.join("\n"),
-        "docs/reference/configuration.md lists every key with its range and default",
-    )
+    let hint = match &*errors.0 {
+        [ConfigError::Unreadable { cause, .. }] if cause.contains("(os error") => {
+            "check the path, and that the node's user may read the file; the service runs as the user `macula`"
+        }
+        _ => "docs/reference/configuration.md lists every key with its range and default",
+    };
+    CliError::usage(lines.join("\n"), hint)
 }
 
 /// Returns the `start` option that sets `key`.

@@ -6,8 +6,9 @@ use crate::support::User;
 use serde_json::Value;
 
 /// Commands that do not print a single document, with the reason.
-const OTHERS: [(&str, &str); 23] = [
+const OTHERS: [(&str, &str); 24] = [
     ("fleet-init", "deploys a policy, and is tested with sites"),
+    ("fleet-join", "needs a server's site.toml, and is tested with sites"),
     ("import-mosquitto", "needs a broker's files, and is tested with them"),
     ("start", "one line when ready, which every test reads"),
     ("dev", "one row per node"),

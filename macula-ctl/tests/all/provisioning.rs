@@ -3,6 +3,7 @@
 #![cfg(unix)]
 
 use std::fs;
+use std::net::TcpListener;
 
 use macula_testkit::blocking::wait_until;
 use serde_json::Value;
@@ -297,4 +298,86 @@ fn no_removal_is_silently_missed_after_damage_to_the_records() {
     assert!(succeeds(&user, "image").contains("warning: this node has no fleet file"));
     succeeds(&user, "apply");
     wait_for_settings(&user, &[("current", 1)]);
+}
+
+#[test]
+fn a_site_joins_although_its_ports_and_files_are_unusable_and_recovers() {
+    let user = User::with_relaxed_timing();
+    let _server = user.start_reserved("node", &[]);
+    let [mqtt_port, console_port] =
+        [(); 2].map(|()| TcpListener::bind(macula_testkit::reserve_addr()).unwrap());
+    let [address, console] = [&mqtt_port, &console_port].map(|port| port.local_addr().unwrap().to_string());
+    let [users, certificate] = ["users", "missing.pem"].map(|name| user.home().join(name));
+    let settings = format!(
+        "[all]\ngateway.mqtt = '{address}'\nadmin.http = '{console}'\ngateway.users_file = '{}'\n\
+         gateway.cert_file = '{}'\n",
+        users.display(),
+        certificate.display()
+    );
+    write(&user, &settings);
+    succeeds(&user, "init");
+    let _van = board(&user, "van", "van");
+    wait_for_settings(&user, &[("current", 1)]);
+    let health = || user.ctl(&["--site", "van", "health"]).stdout();
+    wait_until("the report names each cause", || {
+        [&address, &console, "gateway.users_file"].iter().all(|cause| health().contains(cause))
+    });
+
+    drop((mqtt_port, console_port));
+    user.wait_for(&["--node", "van", "status"], "the listener", |status| status["doors"].is_array());
+    assert!(sensor(&user, "van", "old").is_none());
+    let add = ["user", "add", "sensor", "--file", users.to_str().unwrap()];
+    assert_eq!(user.ctl_with(&add, b"old\n").code(), 0);
+    wait_until("the user is admitted", || sensor(&user, "van", "old").is_some());
+    wait_until("only the certificate is missing", || {
+        let report = health();
+        report.contains("gateway.cert_file") && !report.contains(&console)
+    });
+}
+
+#[test]
+fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init");
+    let config = user.home().join("macula.toml");
+    let own = "node.data_dir = 'own'\ngateway.mqtt = '127.0.0.1:0'\ngateway.anonymous = 'never'\n";
+    fs::write(&config, own).unwrap();
+    let args = [
+        "start",
+        "--name",
+        "home",
+        "--listen",
+        "127.0.0.1:0",
+        "-o",
+        "ndjson",
+        "--config",
+        config.to_str().unwrap(),
+    ];
+    let start = || user.launch("home", &args, &[("MACULA_SCOPE_NAME", "home")]);
+    let anna = || Device::connect(&mqtt(&user, "home"), "lamp", Some(("anna", "secret")));
+    let home = start();
+    user.json(&["--node", "home", "mesh", "create", "home"]);
+    assert_eq!(user.ctl_with(&["--node", "home", "user", "add", "anna"], b"secret\n").code(), 0);
+    anna().0.retain("meter/a", "exported");
+    anna().0.retain("door/code", "private");
+    let join = "join site.toml --config macula.toml";
+    assert_eq!(fleet(&user, join).0, 9, "the node is running");
+    stop(&user, "home", home);
+
+    fs::write(&config, format!("{own}gateway.links_file = 'links.toml'")).unwrap();
+    assert!(fleet(&user, join).1.contains("nothing was changed"));
+    fs::write(&config, own).unwrap();
+    succeeds(&user, join);
+    let document: Value = serde_json::from_str(&succeeds(&user, &format!("{join} -o json"))).unwrap();
+    assert_eq!(document["warnings"], serde_json::json!([]));
+    let _home = start();
+    wait_for_settings(&user, &[("current", 1)]);
+    let values = user.wait_for(&["retained", "#"], "the value", |all| all.to_string().contains("exported"));
+    assert!(!values.to_string().contains("private"), "{values}");
+    let (mut lamp, _) = anna();
+    lamp.subscribe("door/code");
+    assert_eq!(lamp.receive().1, "private");
+    assert!(sensor(&user, "home", "old").is_some());
+    assert!(!user.ctl(&["events", "--level", "warn"]).stdout().contains("may not"));
+    assert!(fleet(&user, join).1.contains("is a site already"));
 }

@@ -103,10 +103,16 @@ impl Ports {
         self.troubles.lock().clone()
     }
 
-    /// Opens all configured listeners, stopping at the first error.
+    /// Opens all configured listeners, stopping at the first error unless `supervision.partial_start` is set.
     pub(crate) async fn start(&self) -> Result<(), GatewayError> {
         let config = self.hub.node.operator().config();
-        check_restricting_files(&self.hub, &config.gateway)?;
+        let files = check_restricting_files(&self.hub, &config.gateway);
+        if config.supervision.partial_start {
+            // As in a running gateway, errors are reported and retried, and an unusable file admits no client.
+            let _ = self.refresh().await;
+            return Ok(());
+        }
+        files?;
         check_certificates(&config.gateway)?;
         for wanted in config.gateway.all_listeners() {
             self.adjust(wanted).await?;
@@ -237,9 +243,11 @@ impl Ports {
         if kind.requires_tls() {
             // Report certificate errors now rather than on the first connection.
             tls.config().map_err(|cause| GatewayError::Certificate { key, cause })?;
-        } else {
+        } else if let Err(cause) = tls.load_configured()
+            && !hub.node.operator().config().supervision.partial_start
+        {
             // Plain listeners accept TLS too.
-            tls.load_configured().map_err(|cause| GatewayError::Certificate { key, cause })?;
+            return Err(GatewayError::Certificate { key, cause });
         }
         let listener = macula_http::sys::listen(addr, BACKLOG).map_err(|cause| GatewayError::Listen {
             key,

@@ -154,6 +154,8 @@ pub(crate) struct AdminSocket {
     /// The path at which `macula_ctl` expects the socket.
     path: PathBuf,
     open: OnceLock<Open>,
+    /// The reason why `admin.http` is not served as configured.
+    pub(crate) http_error: Mutex<Option<String>>,
 }
 
 struct Open {
@@ -164,7 +166,7 @@ struct Open {
 
 impl AdminSocket {
     pub(crate) const fn at(path: PathBuf) -> Self {
-        Self { path, open: OnceLock::new() }
+        Self { path, open: OnceLock::new(), http_error: Mutex::new(None) }
     }
 
     /// Removes the socket if it is open.

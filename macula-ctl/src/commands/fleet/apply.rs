@@ -35,6 +35,14 @@ pub(super) struct Update {
 pub(super) async fn diff(client: &Client, file: &Path) -> Result<(), CliError> {
     let update = Update::read(client, file).await?;
     let changes = update.changes(&client.get::<Vec<Site>>(SITES_ROUTE).await?);
+    if changes
+        .keys()
+        .any(|change| change.starts_with("+ forward.services") || change.starts_with("~ forward.services"))
+    {
+        output::say(
+            "note: a site refuses a service that it does not have yet, unless it has `forward.remote_additions`",
+        );
+    }
     output::one(&json!({ "changes": changes }), || describe(&changes))
 }
 

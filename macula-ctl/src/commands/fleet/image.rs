@@ -1,6 +1,7 @@
 //! The configuration file that all boards share.
 
 use hyper::Method;
+use macula::config::fleet::portable_line;
 use macula_console::api::{ConfigState, Fleet, FleetInvite, IssuedTicket, Status};
 use serde_json::Value;
 
@@ -14,7 +15,8 @@ use crate::output;
 const PACKAGE_DATA_DIR: &str = "/var/lib/macula/node";
 
 const HEADER: &str = "# The configuration of every board, such as /etc/macula/macula.toml. Its ticket is a secret.\n\
-                      # The server's fleet file overrides these values once the board has enrolled.\n\n";
+                      # The server's fleet file overrides these values once the board has enrolled.\n\
+                      # A line that begins with `#!` and a release takes effect from that release on.\n\n";
 
 /// Creates a ticket, and returns a file with it and with the settings for all sites.
 pub(super) async fn configuration(client: &Client, args: &FleetImage) -> Result<String, CliError> {
@@ -42,7 +44,7 @@ pub(super) async fn configuration(client: &Client, args: &FleetImage) -> Result<
              --advertise HOST`, and then `macula_ctl fleet image > site.toml`",
         );
     }
-    let fixed: [(&str, Value); 8] = [
+    let fixed: [(&str, Value); 9] = [
         ("admin.remote", "change".into()),
         ("bootstrap.enrol_in_background", true.into()),
         ("bootstrap.ticket", ticket.new.ticket.into()),
@@ -51,13 +53,14 @@ pub(super) async fn configuration(client: &Client, args: &FleetImage) -> Result<
         ("scope.enabled", true.into()),
         ("scope.name_from", args.name_from.as_str().into()),
         ("security.policy_from_mesh", true.into()),
+        ("supervision.partial_start", true.into()),
     ];
     for (key, value) in fixed {
         settings.entry(key.into()).or_insert(value.to_string());
     }
     let mut text = HEADER.to_owned();
     for (key, value) in settings.iter().filter(|(_, value)| !value.is_empty()) {
-        text += &format!("{key} = {value}\n");
+        text += &portable_line(key, value);
     }
     Ok(text)
 }

@@ -41,9 +41,16 @@ const ASSUMED_FREE_BYTES: u64 = 1 << 30;
 const NEXT_STEPS: &str = "this node is the server of a fleet
   1. Keep your topics and MQTT users in fleet.toml, and run `macula_ctl fleet apply` after each change.
   2. Give each board site.toml as its /etc/macula/macula.toml, and restart its service.
+     On a board that already serves MQTT devices, run `macula_ctl fleet join site.toml` instead.
   3. Watch the boards arrive with `macula_ctl sites`, and their readings with `macula_ctl history`.";
 
 pub(super) async fn init(client: &Client, args: &FleetInit) -> Result<(), CliError> {
+    // A release without this route would fail only after some of the steps.
+    if let Err(CliError::Node(error)) = client.get::<Fleet>(ROUTE).await
+        && error.code == ErrorCode::NotFound
+    {
+        return Err(CliError::Node(error));
+    }
     let mesh = close_mesh(client, &args.mesh).await?;
     let policy: PolicyStatus = client.get("/v1/authz").await?;
     configure(client, args).await?;

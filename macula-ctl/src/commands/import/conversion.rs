@@ -19,6 +19,8 @@ pub(super) const USERS_FILE: &str = "users";
 pub(super) struct Conversion {
     /// The directory for the generated files.
     pub(super) directory: PathBuf,
+    /// The directory for the users file instead, which the node must be able to change.
+    pub(super) users_directory: Option<PathBuf>,
     /// The keys of the `[gateway]` section.
     pub(super) gateway: Table,
     /// The keys of the `[pubsub]` section.
@@ -34,9 +36,13 @@ pub(super) struct Conversion {
 impl Conversion {
     /// Adds a file and returns its path.
     pub(super) fn add_file(&mut self, name: &str, content: String, is_secret: bool) -> PathBuf {
-        let path = self.directory.join(name);
+        let path = self.path_of(name);
         self.files.push(GeneratedFile { path: path.clone(), content, is_secret });
         path
+    }
+
+    fn path_of(&self, name: &str) -> PathBuf {
+        self.users_directory.as_ref().filter(|_| name == USERS_FILE).unwrap_or(&self.directory).join(name)
     }
 
     /// Records that a directive was not converted, or only in part.
@@ -74,7 +80,7 @@ impl Conversion {
 
     /// Records a note for each directive that remains in a section.
     pub(super) fn note_rest(&mut self, section: &Section) {
-        for directive in &section.0 {
+        for directive in section.0.iter().filter(|directive| !directives::is_debian_default(directive)) {
             let mut consequence = directives::consequence(&directive.name).to_owned();
             if directives::is_plugin(&directive.name) {
                 consequence += &format!(", and add each user with `{}`", self.add_user_command());
@@ -85,7 +91,7 @@ impl Conversion {
 
     /// Returns the shell command that adds a user to the generated users file.
     pub(super) fn add_user_command(&self) -> String {
-        let file = self.directory.join(USERS_FILE);
+        let file = self.path_of(USERS_FILE);
         format!("macula_ctl user add NAME --file {}", shell_word(&file.to_string_lossy()))
     }
 }

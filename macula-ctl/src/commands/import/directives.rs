@@ -1,5 +1,7 @@
 //! The directives of mosquitto 2.0 and 2.1: their scopes, and the consequences of not converting them.
 
+use super::directive::Directive;
+
 /// The part of the broker that a directive configures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scope {
@@ -66,6 +68,17 @@ pub(super) fn is_plugin(name: &str) -> bool {
 /// Returns the name under which a plugin receives an option, if the directive is one.
 pub(super) fn plugin_option(name: &str) -> Option<&str> {
     name.strip_prefix("auth_opt_").or_else(|| name.strip_prefix("plugin_opt_"))
+}
+
+/// Returns whether a directive is one by which Debian's package places mosquitto's own files. No client depends on those.
+pub(super) fn is_debian_default(directive: &Directive) -> bool {
+    let words: Vec<&str> = directive.words().collect();
+    matches!(
+        (directive.name.as_str(), &*words),
+        ("pid_file", ["/run/mosquitto/mosquitto.pid"])
+            | ("persistence_location", ["/var/lib/mosquitto/"])
+            | ("log_dest", ["file", "/var/log/mosquitto/mosquitto.log"])
+    )
 }
 
 /// Describes the effect of ignoring a directive.

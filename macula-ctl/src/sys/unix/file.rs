@@ -29,6 +29,21 @@ pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o600))
 }
 
+/// Takes all rights to a file from the users outside its group.
+pub(crate) fn hide_from_others(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(fs::metadata(path)?.mode() & !0o007))
+}
+
+/// Lets the group of `directory` read a file, if root has the file and another user has the directory.
+pub(crate) fn share_with_group_of(directory: &Path, path: &Path) -> io::Result<()> {
+    let (directory, file) = (fs::metadata(directory)?, fs::metadata(path)?);
+    if file.uid() != 0 || directory.uid() == 0 {
+        return Ok(());
+    }
+    std::os::unix::fs::chown(path, None, Some(directory.gid()))?;
+    fs::set_permissions(path, Permissions::from_mode(file.mode() | 0o040))
+}
+
 /// Creates a temporary directory that only its owner can enter.
 pub(crate) fn private_temp_dir(parent: &Path, prefix: &str) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o700)).tempdir_in(parent)

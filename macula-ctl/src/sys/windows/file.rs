@@ -27,6 +27,16 @@ pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     macula::data_dir::file::create_private_file(path).map(drop)
 }
 
+/// Does nothing, because a file keeps the access list of its directory.
+pub(crate) fn hide_from_others(_path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing, because the node has no service user on this system.
+pub(crate) fn share_with_group_of(_directory: &Path, _path: &Path) -> io::Result<()> {
+    Ok(())
+}
+
 /// Creates a temporary directory that only its owner can enter.
 pub(crate) fn private_temp_dir(parent: &Path, prefix: &str) -> io::Result<TempDir> {
     tempfile::Builder::new().prefix(prefix).tempdir_in(parent)

@@ -1,4 +1,4 @@
-//! The health check of saved values, remote changes and settings without effect.
+//! The health check of saved values, remote changes, edited files and settings without effect.
 
 use macula_diagnostics::health::HealthFinding;
 use macula_diagnostics::health::name::CONFIG;
@@ -16,6 +16,14 @@ impl Node {
         if ledger.trial_timeout().is_some() {
             findings
                 .push(Finding::ok(CONFIG, format!("a remote change of {} is on trial", ledger.trial_keys())));
+        }
+        for change in self.operator().config().pending_file_changes() {
+            let advice = "run `macula_ctl config check` on the file, and then `macula_ctl restart`";
+            findings.push(Finding::warning(CONFIG, change, advice));
+        }
+        if let Some(error) = self.inner.admin.http_error.lock().clone() {
+            let advice = "remove the cause or change `admin.http`; the node keeps trying";
+            findings.push(Finding::warning(CONFIG, error, advice));
         }
         findings.extend(ineffective_settings(self));
         // The metrics and the console show a check's last finding.
@@ -42,6 +50,13 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
     {
         let message = "a site's full backlog can stop this node's messages to all sites: `macula_ctl fleet init` \
                        prevents that with `fleet.sites_may_refuse = false`";
+        findings.push(Finding::ok(CONFIG, message));
+    }
+    if config.bootstrap.enrol_in_background
+        && config.entry("supervision.partial_start").is_ok_and(|it| it.origin == Origin::Default)
+    {
+        let message = "a busy port can keep this site offline after a restart: `supervision.partial_start = true` in the \
+                       fleet file prevents that";
         findings.push(Finding::ok(CONFIG, message));
     }
     let is_enrolling = node.inner.discovery.enrolment_wait().is_some();

@@ -1,0 +1,258 @@
+//! `fleet join`: makes a site of a board that has been a broker on its own.
+//!
+//! The configuration is replaced before the node leaves its mesh, so an interrupted command never leaves an open node,
+//! and can be repeated. The node itself moves the retained values into its scope.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use macula::config::fleet::portable_line;
+use macula::config::{Config, Entry, Origin, RawConfig, Value, saved};
+use macula::data_dir::{BaseDirs, DataDir, file};
+use serde_json::json;
+
+use crate::cli::{FleetJoin, Global, ImportMosquitto};
+use crate::commands::import;
+use crate::commands::start::misconfigured;
+use crate::error::{CliError, Kind};
+use crate::{output, service, sys};
+
+const HEADER: &str = "# The fleet's site.toml, combined with this board's own settings. Its ticket is a secret.\n\
+                      # A line that begins with `#!` and a release takes effect from that release on.\n\n";
+
+const LISTENER_KEYS: [&str; 6] = [
+    "gateway.http",
+    "gateway.http_tls",
+    "gateway.listeners",
+    "gateway.mqtt",
+    "gateway.mqtt_tls",
+    "gateway.mqtt_ws",
+];
+
+const USERS_KEY: &str = "gateway.users_file";
+
+const RULES_LOST: &str = "its access rules give way to the fleet's policy, which may allow its users more: add them to \
+                          the server's policy.toml";
+const BRIDGES_LOST: &str =
+    "its bridges and links carry nothing until their local topics in links.toml begin with `sites/NAME/`";
+
+/// The node that is to become a site.
+struct Board {
+    /// Its configuration without the saved values.
+    config: Config,
+    /// Its configuration with them.
+    effective: Config,
+    data_dir: PathBuf,
+}
+
+pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliError> {
+    if global.site.is_some() {
+        return Err(CliError::usage(
+            "`--site` selects a node that is in the fleet",
+            "run the command on the board",
+        ));
+    }
+    let site = RawConfig::new().file(&args.site_file).build().map_err(|errors| misconfigured(&errors))?;
+    if site.bootstrap.ticket.is_none() || !site.scope.enabled {
+        let message = format!("{} is not the configuration of a fleet's boards", args.site_file.display());
+        return Err(CliError::usage(message, "`macula_ctl fleet image` prints one at the server"));
+    }
+    let board = Board::read(&args.config)?;
+    board.check_role()?;
+    let import = args.mosquitto.as_deref().map(|file| import_args(args, file, &board)).transpose()?;
+    let mut losses = board.losses(&site);
+    if let Some(extras) = import.as_ref().map(import::preview).transpose()? {
+        losses.extend(extras.has_rules.then_some(RULES_LOST));
+        losses.extend(extras.has_bridges.then_some(BRIDGES_LOST));
+    }
+    if !losses.is_empty() && !args.force {
+        let message =
+            format!("nothing was changed, because of these effects on the board:\n  {}", losses.join("\n  "));
+        let hint = "prepare for them as in docs/how-to/bring-in-a-broker.md and add `--force`";
+        return Err(CliError::Local { kind: Kind::InUse, message, hint: Some(hint.into()) });
+    }
+
+    let is_service = service::uses(&args.config);
+    if is_service {
+        service::control("stop")?;
+    }
+    let converted = convert(&args.config, &site, import.as_ref()).await;
+    let started = if is_service { service::control("start") } else { Ok(()) };
+    let overridden = converted?;
+    started?;
+
+    let mut lines = vec![format!("wrote {}", args.config.display())];
+    lines.extend(losses.iter().map(|loss| format!("warning: {loss}")));
+    if !overridden.is_empty() {
+        lines.push(
+            "the fleet file overrides these settings, unless you repeat them under its [site.NAME]:".into(),
+        );
+        lines.extend(overridden.iter().map(|line| format!("  {line}")));
+    }
+    lines.push(
+        if is_service { "the board is joining the fleet" } else { "start the node to join the fleet" }.into(),
+    );
+    if import.is_some() {
+        lines.push(
+            "  next: `sudo systemctl disable --now mosquitto`, whose ports the node then takes over".into(),
+        );
+    }
+    let document =
+        json!({ "config": args.config.display().to_string(), "warnings": losses, "overridden": overridden });
+    output::done(&document, &lines.join("\n"))
+}
+
+fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMosquitto, CliError> {
+    let Some(directory) = args.config.parent().filter(|_| args.config.ends_with("macula.toml")) else {
+        return Err(CliError::usage(
+            "an import writes a file called macula.toml",
+            "pass such a file to `--config`",
+        ));
+    };
+    Ok(ImportMosquitto {
+        file: file.into(),
+        to: Path::new(".").join(directory),
+        // The import asks before it replaces the files of a node that serves clients.
+        force: args.force || board.effective.gateway.all_listeners().is_empty() && !board.has("users"),
+        map_path: Vec::new(),
+        retained: true,
+        broker: None,
+        user: args.user.clone(),
+        retained_prefix: Vec::new(),
+    })
+}
+
+/// Changes the files of the stopped node. Returns the board's settings that the fleet file will override.
+async fn convert(
+    config_file: &Path,
+    site: &Config,
+    import: Option<&ImportMosquitto>,
+) -> Result<Vec<String>, CliError> {
+    if let Some(import) = import {
+        output::say(&import::mosquitto(import).await?.summary());
+    }
+    let board = Board::read(config_file)?;
+    file::create_adopted(&board.data_dir).map_err(CliError::io(board.data_dir.display()))?;
+    let data = DataDir::open(&board.data_dir)
+        .map_err(|error| CliError::start(error.to_string(), Some("stop the node first".into()), true))?;
+    file::adopt(&board.data_dir.join("lock"));
+
+    let mut text = HEADER.to_owned();
+    let mut overridden = Vec::new();
+    let mut stale_keys = Vec::new();
+    let has_listeners = !board.effective.gateway.all_listeners().is_empty();
+    for ((own, effective), fleet) in
+        board.config.entries().into_iter().zip(board.effective.entries()).zip(site.entries())
+    {
+        let key = own.key.name;
+        let is_own = key == "node.data_dir"
+            || has_listeners && LISTENER_KEYS.contains(&key)
+            || key.starts_with("gateway.") && effective.origin != Origin::Default
+            || !is_in_file(&fleet) && !is_obsolete(&effective, &board.effective);
+        if is_own && is_in_file(&fleet) && key != "node.data_dir" && effective.value != fleet.value {
+            let value =
+                if effective.value == Value::Unset { "\"\"".into() } else { effective.value.to_string() };
+            overridden.push(format!("{key} = {value}"));
+        }
+        if !is_own && effective.origin == Origin::Saved {
+            stale_keys.push(key.to_owned());
+        }
+        let mut entry = if is_own { own } else { fleet };
+        if key == USERS_KEY && is_own && effective.origin != Origin::Saved && service::uses(config_file) {
+            entry.value = board.move_users()?.unwrap_or(entry.value);
+        }
+        if is_in_file(&entry) && entry.value != Value::Unset {
+            text += &portable_line(key, &entry.value.to_string());
+        }
+    }
+    RawConfig::new().text(config_file, &text).build().map_err(|errors| misconfigured(&errors))?;
+    let failed = |error| CliError::io(config_file.display())(error);
+    let former = config_file.with_extension("toml.former");
+    if !former.exists() {
+        file::create(&former, &fs::read(config_file).map_err(failed)?).map_err(failed)?;
+    }
+    sys::file::hide_from_others(config_file).map_err(failed)?;
+    sys::file::share_with_group_of(&board.data_dir, config_file).map_err(failed)?;
+    file::replace(config_file, text.as_bytes()).map_err(failed)?;
+    data.leave_mesh().map_err(CliError::io(board.data_dir.display()))?;
+    drop(data);
+    if !stale_keys.is_empty() {
+        saved::unset(&board.config, &stale_keys)
+            .map_err(|error| CliError::new(Kind::Other, error.to_string()))?;
+    }
+    Ok(overridden)
+}
+
+fn is_in_file(entry: &Entry) -> bool {
+    matches!(entry.origin, Origin::File { .. })
+}
+
+/// Returns whether a setting of the board only suits its life outside the fleet.
+fn is_obsolete(entry: &Entry, config: &Config) -> bool {
+    let key = entry.key.name;
+    matches!(key, "node.id" | "scope.name")
+        || key.starts_with("bootstrap.")
+        || key == "node.address" && config.node.address.ip().is_loopback()
+}
+
+impl Board {
+    fn read(config_file: &Path) -> Result<Self, CliError> {
+        let config =
+            RawConfig::new().env().file(config_file).build().map_err(|errors| misconfigured(&errors))?;
+        let data_dir = BaseDirs::from_environment()
+            .data_dir(&config)
+            .map_err(|error| CliError::start(error.to_string(), None, false))?;
+        Ok(Self { effective: saved::preview(&config), config, data_dir })
+    }
+
+    fn has(&self, entry: &str) -> bool {
+        self.data_dir.join(entry).exists()
+    }
+
+    /// Fails if the node cannot become a site, or is part of a fleet already.
+    fn check_role(&self) -> Result<(), CliError> {
+        if self.has("fleet.json") {
+            return Err(CliError::usage(
+                "this node is the server of a fleet",
+                "run the command on the board",
+            ));
+        }
+        if self.has("mesh/ticket") && self.effective.scope.enabled {
+            let hint = "to move it to another fleet, stop it and run `macula_ctl fleet reset` first";
+            return Err(CliError::usage("this node is a site already", hint));
+        }
+        if self.effective.quic.cert_file.is_some() {
+            let hint = "remove `quic.cert_file`, `quic.ca_file` and `quic.crl_file` from its configuration";
+            return Err(CliError::usage("this node has a certificate of another authority", hint));
+        }
+        Ok(())
+    }
+
+    /// Describes what would stop working in the fleet of `site`.
+    fn losses(&self, site: &Config) -> Vec<&'static str> {
+        let config = &self.effective;
+        let all = [
+            (config.security.policy_file.is_some() || self.has("policy.deployed"), RULES_LOST),
+            (config.gateway.links_file.is_some() || self.has("links.toml"), BRIDGES_LOST),
+            (self.has("mesh/ticket") || self.has("peers.json"), "it leaves the other members of its mesh"),
+            (
+                config.node.realms.first() != site.node.realms.first(),
+                "its retained values stay behind, because the fleet has another realm",
+            ),
+        ];
+        all.into_iter().filter_map(|(applies, loss)| applies.then_some(loss)).collect()
+    }
+
+    /// Copies the users file into the data directory, where the service can add the fleet's users. Returns its new path.
+    fn move_users(&self) -> Result<Option<Value>, CliError> {
+        let Some(path) =
+            self.config.gateway.users_file.as_deref().filter(|it| !it.starts_with(&self.data_dir))
+        else {
+            return Ok(None);
+        };
+        let users = fs::read(path).map_err(CliError::io(path.display()))?;
+        let moved = self.data_dir.join(if self.has("users") { "users.imported" } else { "users" });
+        file::replace(&moved, &users).map_err(CliError::io(moved.display()))?;
+        Ok(Some(Value::Text(moved.display().to_string())))
+    }
+}
