@@ -30,6 +30,9 @@ struct Record {
     digest: String,
     /// `None` while the settings are being changed.
     attempt: Option<u64>,
+    /// The attempt for which they are being changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    begun_attempt: Option<u64>,
     settings: BTreeMap<String, String>,
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
@@ -77,9 +80,29 @@ pub(crate) async fn apply(
         record.refusal = record.change_settings(&request).await.err();
     }
     record.attempt = Some(assignment.attempt);
+    record.begun_attempt = None;
     record.digest = assignment.digest();
     files::save(node, FILE, &record)?;
     record.report(node)
+}
+
+/// Records an attempt that a power cut has interrupted after it had saved its settings. Once they are rolled back, nothing shows
+/// that they were tried.
+pub(crate) fn resume(node: &Node) {
+    if node.operator().config_on_trial().is_empty() {
+        return;
+    }
+    let mut record = Record::load(node);
+    if record.attempt.is_none()
+        && record.begun_attempt.is_some()
+        && record.missing_changes(node).keys().next().is_none()
+    {
+        record.attempt = record.begun_attempt.take();
+        record.refusal = None;
+        if let Err(failure) = files::save(node, FILE, &record) {
+            tracing::warn!("{}", failure.into_info().message);
+        }
+    }
 }
 
 impl Record {
@@ -140,6 +163,7 @@ impl Record {
         self.digest.clear();
         if has_new_settings {
             self.attempt = None;
+            self.begun_attempt = Some(assignment.attempt);
             self.removed_keys
                 .extend(std::mem::replace(&mut self.settings, assignment.settings.clone()).into_keys());
             self.removed_keys.retain(|key| !assignment.settings.contains_key(key) && is_saved(node, key));
@@ -221,4 +245,34 @@ impl Record {
 
 fn is_saved(node: &Node, key: &str) -> bool {
     node.operator().get_config_at_next_start(key).is_ok_and(|entry| entry.origin == Origin::Saved)
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::NodeId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_interrupted_attempt_counts_only_if_its_settings_were_saved() {
+        for (saved, expected) in [("other/1", Some(3)), ("earlier/1", None)] {
+            let directory = tempfile::tempdir().unwrap();
+            let builder = || {
+                Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).set("admin.remote", "change")
+            };
+            let node = builder().start().await.unwrap();
+            let settings = [("quic.alpn".to_owned(), r#"["other/1"]"#.to_owned())].into();
+            let assignment = Assignment { version: 1, attempt: 3, settings, users: BTreeMap::new() };
+            let mut record = Record::load(&node);
+            record.begin(&node, &assignment, true);
+            assert!(files::save(&node, FILE, &record).is_ok());
+            let edit = ConfigEdit::save([("quic.alpn", saved)]).requested_by(NodeId::from_bytes([1; 32]));
+            node.operator().edit_config(&edit).unwrap();
+            node.shutdown().await;
+
+            let node = builder().start().await.unwrap();
+            resume(&node);
+            assert_eq!(Record::load(&node).attempt, expected, "{saved}");
+        }
+    }
 }

@@ -48,6 +48,7 @@ impl Shared {
     pub(crate) fn new(node: &Node, control: Control) -> Arc<Self> {
         let servers = IdTable::new();
         let calls = IdTable::new();
+        assignment::resume(node);
         let rollout = Rollout::open(node);
         let sources = Sources::new(rollout.clone());
         Arc::new(Self {
