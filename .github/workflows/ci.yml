@@ -58,7 +58,7 @@ jobs:
           sudo apt-get install --yes --no-install-recommends mosquitto mosquitto-clients prometheus
       # This also builds the examples, which some tests run.
       - run: cargo test --workspace --locked --no-run
-      - run: cargo nextest run --workspace --locked --no-fail-fast -- --skip needs_root
+      - run: cargo nextest run --workspace --locked --no-fail-fast --run-ignored all -- --skip needs_root
 
   armv7:
     runs-on: ubuntu-24.04
@@ -101,7 +101,7 @@ jobs:
       - run: cargo +stable install --locked cargo-nextest
       # This also builds the examples, which some tests run.
       - run: cargo test --locked --no-run ${{ env.PACKAGES }}
-      - run: cargo nextest run --locked --no-fail-fast ${{ env.PACKAGES }} -- --skip needs_
+      - run: cargo nextest run --locked --no-fail-fast ${{ env.PACKAGES }}
       - name: Run the examples in the documentation
         if: ${{ !cancelled() }}
         run: cargo test --locked --doc --package macula

@@ -1,22 +1,44 @@
-//! `cargo xtask ci`: everything a change must pass, cheapest first.
+//! `cargo xtask ci`: everything a change must pass, cheapest first. `cargo xtask test` is a part of it.
 //!
 //! All steps but `defaults` use the features in `.cargo/features`, so they reuse the artifacts of `cargo run` and
 //! `cargo test`. They deny warnings by argument, because `RUSTFLAGS` would force a rebuild.
 
+mod catalogue;
 pub(crate) mod changed;
+mod incremental;
 mod report;
+mod requirements;
 mod reuse;
+mod runner;
 mod size;
+mod slow_list;
 mod slowest;
 mod steps;
+mod tiers;
 
 use std::path::Path;
 
 use self::steps::{CargoRun, Step};
 use crate::{clients, plugins, web};
 
-/// Runs all steps and prints a summary. Stops at the first failure unless `keep_going` is set.
-pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Continue after a failed step, and report all failures at the end
+    #[arg(long)]
+    keep_going: bool,
+    /// Leave out the tests that `cargo xtask test` runs
+    #[arg(long)]
+    without_fast_tests: bool,
+}
+
+/// Builds all tests, runs the fast ones and prints a summary.
+pub(crate) fn test(root: &Path) -> Result<(), String> {
+    let all = vec![steps::build(&["--workspace".to_owned()]), tiers::fast()];
+    incremental::without_new_caches(root, || steps::run(root, all, false)).finish("test")
+}
+
+/// Runs all steps and prints a summary.
+pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
     let workspace = ["--workspace".to_owned()];
     let mut all = vec![
         steps::format(),
@@ -24,9 +46,13 @@ pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
         steps::clippy(&workspace),
         // The program as `cargo install` builds it, without the features that only tests enable.
         CargoRun::new("check --package macula-ctl --locked").denying_warnings().step("defaults"),
+        steps::build(&workspace),
     ];
-    all.extend(steps::tests(steps::has_nextest(root), &workspace, "default"));
+    if !options.without_fast_tests {
+        all.push(tiers::fast());
+    }
     all.extend([
+        tiers::slow(),
         Step::check("reuse", reuse::check),
         Step::check("size", size::check),
         Step::suite("web", web::missing(), web::step),
@@ -36,7 +62,7 @@ pub(crate) fn run(root: &Path, keep_going: bool) -> Result<(), String> {
         CargoRun::new("doc --workspace --no-deps --locked").env("RUSTDOCFLAGS", "-Dwarnings").step("docs"),
     ]);
     slowest::clear(root);
-    let report = steps::run(root, all, keep_going);
+    let report = incremental::without_new_caches(root, || steps::run(root, all, options.keep_going));
     slowest::print(root);
     report.finish("ci")
 }

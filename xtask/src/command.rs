@@ -10,6 +10,9 @@ use std::process::Command;
 /// because they would rerun some build scripts whenever a task is invoked differently.
 const XTASK_VARIABLES: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_NAME", "CARGO_CRATE_NAME"];
 
+/// Maximum length of an argument in a message.
+const SHOWN_BYTES_MAX: usize = 1_000;
+
 /// Returns the directory that contains the workspace's `Cargo.toml`.
 pub(crate) fn workspace_root() -> PathBuf {
     // A relative path would be wrong for the commands that run in another directory.
@@ -81,11 +84,13 @@ pub(crate) fn output(mut command: Command) -> Result<String, String> {
     String::from_utf8(output.stdout).map_err(|_| format!("the output of `{shown}` is not valid UTF-8"))
 }
 
-/// Formats a command line for error messages.
-fn shown(command: &Command) -> String {
+/// Formats a command line for messages. Arguments that would fill the screen are left out.
+pub(crate) fn shown(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or(command.get_program());
     let words = std::iter::once(program).chain(command.get_args());
-    words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    let words =
+        words.map(|word| if word.len() > SHOWN_BYTES_MAX { "…".into() } else { word.to_string_lossy() });
+    words.collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

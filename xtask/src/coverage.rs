@@ -48,7 +48,8 @@ pub(crate) fn run(root: &Path, options: Options) -> Result<(), String> {
     let mut tests = Ok(());
     if !options.report {
         measure(&["clean", "--workspace"])?;
-        let all = "nextest --workspace --locked --no-report --no-fail-fast --status-level slow";
+        let all =
+            "nextest --workspace --locked --no-report --no-fail-fast --run-ignored all --status-level slow";
         // Produce a report even if some tests fail.
         tests = measure(&all.split(' ').collect::<Vec<_>>());
         tests = tests.and(browser_and_clients(root));

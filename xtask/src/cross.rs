@@ -92,7 +92,7 @@ fn test(root: &Path, script: &Path, filter: &str) -> Result<u64, String> {
     let mut tests =
         cargo(root, &["test", "--locked", "--package", "macula-ctl", "--test", "all", "--", filter]);
     // Emulated nodes are slow, and parallel tests would make them miss their deadlines.
-    tests.arg("--test-threads=1").env(PROGRAM_VARIABLE, script);
+    tests.args(["--test-threads=1", "--include-ignored"]).env(PROGRAM_VARIABLE, script);
     let mut tally = Tally::default();
     watch(tests, |line| tally += Tally::of_line(line).unwrap_or_default())?;
     if tally.passed == 0 {

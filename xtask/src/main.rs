@@ -37,7 +37,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// The tasks under each heading of the help.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Everyday", &["check", "ci", "tidy", "wire"]),
+    ("Everyday", &["test", "check", "ci", "tidy", "wire"]),
     ("Parts that are not written in Rust", &["web", "clients", "plugins"]),
     ("Faults and scale", &["sim", "chaos", "torture", "nat", "house", "proof", "fuzz"]),
     ("Measurements", &["bench", "coverage"]),
@@ -53,14 +53,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Run format, tidy, clippy and the quick tests for the crates that have changed
+    /// Run the fast tests of every crate, which need only Rust and a C compiler
+    Test,
+    /// Run format, tidy, clippy and the tests that start few processes for the crates that have changed
     Check(ci::changed::Options),
     /// Run all required checks, including the tests of the console, the clients and the plugin SDKs
-    Ci {
-        /// Continue after a failed step, and report all failures at the end
-        #[arg(long)]
-        keep_going: bool,
-    },
+    Ci(ci::Options),
     /// Run the repository-specific lints: layering, file names, unbounded queues, sleeps in tests
     Tidy,
     /// Build each crate separately, with default and minimal features
@@ -133,8 +131,9 @@ fn main() -> ExitCode {
         .task
     {
         None => list_tasks(),
+        Some(Task::Test) => ci::test(&root),
         Some(Task::Check(options)) => ci::changed::run(&root, &options),
-        Some(Task::Ci { keep_going }) => ci::run(&root, keep_going),
+        Some(Task::Ci(options)) => ci::run(&root, &options),
         Some(Task::Tidy) => tidy::run(&root),
         Some(Task::Alone) => alone::run(&root),
         Some(Task::Installed) => installed::run(&root),

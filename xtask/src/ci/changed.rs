@@ -30,7 +30,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
     } else {
         let selection: Vec<_> = changed.iter().map(|name| format!("--package={name}")).collect();
         all.push(steps::clippy(&selection));
-        all.extend(steps::tests(steps::has_nextest(root), &selection, "quick"));
+        all.push(steps::build(&selection));
+        all.push(steps::tests(steps::has_nextest(root), &selection, "quick"));
     }
     steps::run(root, all, options.keep_going).finish("check")
 }

@@ -1,19 +1,14 @@
 //! The steps that `ci` and `check` share, and the loop that runs them.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use super::report::Report;
-use crate::command::{cargo, output, watch};
+use super::requirements;
+use crate::command::{cargo, output, shown, watch};
 use crate::tally::Tally;
-use crate::web;
 
-/// Programs and privileges that some tests need. Such a test has `needs_NAME` in its name and fails without it, so it
-/// is filtered out and counted as skipped if the requirement is not met.
-const TEST_REQUIREMENTS: [&str; 6] = ["curl", "mosquitto", "openssl", "promtool", "python3", "root"];
-
-/// A test suite in another language. It returns its test counts even if it fails.
+/// A test suite that is more than one run of cargo. It returns its test counts even if it fails.
 type Suite = fn(&Path) -> (Result<(), String>, Tally);
 
 pub(super) struct Step {
@@ -74,40 +69,30 @@ pub(super) fn clippy(selection: &[String]) -> Step {
     CargoRun::new("clippy --all-targets --locked").args(selection).args(["--", "-Dwarnings"]).step("clippy")
 }
 
-/// Returns the steps that build and run the tests of `selection`, with a profile from `.config/nextest.toml`.
+/// Returns the step that builds the tests of `selection`, and the examples, which some tests run.
+pub(super) fn build(selection: &[String]) -> Step {
+    CargoRun::new("test --no-run --locked").args(selection).step("build")
+}
+
+/// Returns the step that runs the tests of `selection`, with a profile from `.config/nextest.toml`.
 ///
 /// Without nextest, `cargo test` runs all tests whatever the profile.
-pub(super) fn tests(has_nextest: bool, selection: &[String], profile: &str) -> [Step; 2] {
-    // This also builds the examples, which some tests run.
-    let build = CargoRun::new("test --no-run --locked").args(selection);
+pub(super) fn tests(has_nextest: bool, selection: &[String], profile: &str) -> Step {
     let mut run = if has_nextest {
         CargoRun::new("nextest run --status-level slow --no-tests warn --profile").args([profile])
     } else {
         println!("note: cargo-nextest is not installed; using `cargo test` instead");
         CargoRun::new("test --tests")
     };
-    run = run.args(selection).args(["--locked", "--no-fail-fast", "--"]);
-    for missing in TEST_REQUIREMENTS.into_iter().filter(|requirement| !is_available(requirement)) {
-        println!("note: skipping the tests that need {missing}");
+    run = run.args(selection).args(["--locked", "--no-fail-fast", "--", "--include-ignored"]);
+    for missing in requirements::missing() {
         run = run.args(["--skip", &format!("needs_{missing}")]);
     }
-    [build.step("build"), run.counting_tests().step("tests")]
+    run.counting_tests().step("tests")
 }
 
 pub(super) fn has_nextest(root: &Path) -> bool {
     output(cargo(root, &["nextest", "--version"])).is_ok()
-}
-
-fn is_available(requirement: &str) -> bool {
-    match requirement {
-        "root" => Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout == b"0\n"),
-        // Debian packages the broker and its clients separately, and installs the broker outside a user's PATH.
-        "mosquitto" => {
-            let has_broker = web::find("mosquitto").is_some() || Path::new("/usr/sbin/mosquitto").exists();
-            has_broker && web::find("mosquitto_pub").is_some()
-        }
-        program => web::find(program).is_some(),
-    }
 }
 
 impl Step {
@@ -131,7 +116,7 @@ impl CargoRun {
         }
     }
 
-    fn args(mut self, more: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
+    pub(super) fn args(mut self, more: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         self.arguments.extend(more.into_iter().map(|argument| argument.as_ref().to_owned()));
         self
     }
@@ -152,10 +137,10 @@ impl CargoRun {
         Step { name, action: Action::Cargo(self), missing: Vec::new() }
     }
 
-    fn run(self, root: &Path) -> (Result<(), String>, Tally) {
-        println!("cargo {}", self.arguments.join(" "));
+    pub(super) fn run(self, root: &Path) -> (Result<(), String>, Tally) {
         let mut command = cargo(root, &[]);
         command.args(self.arguments).envs(self.env);
+        println!("{}", shown(&command));
         let mut tests = None;
         let mut has_warned = false;
         let mut outcome = watch(command, |line| {
@@ -180,12 +165,15 @@ mod tests {
 
     #[test]
     fn without_nextest_the_same_tests_run_under_cargo_test() {
-        let commands = tests(false, &["--workspace".into()], "default").map(|step| match step.action {
-            Action::Cargo(cargo) => cargo.arguments.join(" "),
-            _ => panic!("{} does not run cargo", step.name),
-        });
+        let selection = ["--workspace".to_owned()];
+        let commands =
+            [build(&selection), tests(false, &selection, "default")].map(|step| match step.action {
+                Action::Cargo(cargo) => cargo.arguments.join(" "),
+                _ => panic!("{} does not run cargo", step.name),
+            });
         assert_eq!(commands[0], "test --no-run --locked --workspace", "the examples are built first");
         assert!(commands[1].starts_with("test --tests --workspace"), "{commands:?}");
+        assert!(commands[1].contains(" -- --include-ignored"), "{commands:?}");
     }
 
     #[test]

@@ -45,7 +45,7 @@ pub(super) fn check(path: &str, text: &str) -> Vec<Finding> {
             } else {
                 sleep(&code, is_paused)
             };
-            let rules = [note(line), module(&code), ignored(&code), unbounded(&code), of_kind];
+            let rules = [note(line), module(&code), ignored(line, &code), unbounded(&code), of_kind];
             broken.extend(rules.into_iter().flatten());
         }
         broken.retain(|(rule, _)| !is_waived(&lines, at, rule));
@@ -92,9 +92,10 @@ fn note(line: &str) -> Option<Violation> {
     Some(("unfinished", format!("{word}: fix it, or explain in a normal comment what is missing and why")))
 }
 
-fn ignored(code: &str) -> Option<Violation> {
-    let advice = "ignored tests never run: fix the test or remove it";
-    code.contains("#[ignore").then(|| ("ignored", advice.to_owned()))
+fn ignored(line: &str, code: &str) -> Option<Violation> {
+    let advice = "only a test that needs another program may be ignored: fix the test or remove it";
+    (code.contains("#[ignore") && !line.contains("#[ignore = \"needs "))
+        .then(|| ("ignored", advice.to_owned()))
 }
 
 fn unbounded(code: &str) -> Option<Violation> {
@@ -247,6 +248,7 @@ mod tests {
             "let s = \"a \\\" flume::unbounded()\"; // flume::unbounded()",
             "decode::<wire::AliveBody>(bytes)?; wire::AliveBody::default();",
             "sleep(d)",
+            "#[ignore = \"needs curl\"]",
             concat!("https://host/ho", "me/x target/t", "mp/x"),
         ] {
             assert_eq!(rules("a/src/x.rs", &format!("//! x\n{fine}")), [], "{fine}");
