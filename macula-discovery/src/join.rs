@@ -484,13 +484,14 @@ impl<M: Mesh> Joiner<M> {
         Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
     }
 
-    /// Returns the seeds at which another node has answered that is no longer a member.
+    /// Returns the seeds at which another node has answered that is now suspected or no longer a member.
     fn lost_seeds(&self) -> Vec<BootstrapTarget> {
         let transport = self.mesh().transport();
         let mut answered = self.shared.answered.lock().clone();
         answered.retain(|(_, node)| *node != transport.local().id);
         let peers = if answered.is_empty() { Vec::new() } else { self.mesh().peers() };
-        answered.retain(|(_, node)| peers.iter().all(|peer| peer.id != *node));
+        answered
+            .retain(|(_, node)| self.mesh().is_suspect(*node) || peers.iter().all(|peer| peer.id != *node));
         answered.into_iter().map(|(seed, _)| BootstrapTarget::Seed(seed)).collect()
     }
 

@@ -260,6 +260,9 @@ pub struct Lock {
 impl Lock {
     /// Waits at most `timeout` for the lock, and holds it exclusively.
     ///
+    /// A node that has a fixed port, but neither seeds nor a data directory, first waits up to 5 s from its start for the
+    /// members of an earlier run.
+    ///
     /// # Cancel safety
     /// Dropping the future withdraws the request, which loses its place in the queue. In a `select!` loop, create the
     /// future outside the loop.
@@ -270,7 +273,10 @@ impl Lock {
     pub fn acquire(&self, timeout: Duration) -> Answer<LockGuard> {
         self.node.warn_if_volatile();
         let lock = self.clone();
-        self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire(timeout).await?)) })
+        self.node.on_node(async move {
+            lock.node.inner.groups.ready().await;
+            Ok(lock.guard(lock.inner.acquire(timeout).await?))
+        })
     }
 
     /// Waits at most `timeout` for the lock, and holds it together with other shared holders.
@@ -280,7 +286,10 @@ impl Lock {
     pub fn acquire_shared(&self, timeout: Duration) -> Answer<LockGuard> {
         self.node.warn_if_volatile();
         let lock = self.clone();
-        self.node.on_node(async move { Ok(lock.guard(lock.inner.acquire_shared(timeout).await?)) })
+        self.node.on_node(async move {
+            lock.node.inner.groups.ready().await;
+            Ok(lock.guard(lock.inner.acquire_shared(timeout).await?))
+        })
     }
 
     /// Takes the lock if it is available in this mode, without waiting for its holders.
@@ -291,7 +300,10 @@ impl Lock {
     pub fn try_lock(&self, mode: LockMode) -> Answer<LockGuard> {
         self.node.warn_if_volatile();
         let lock = self.clone();
-        self.node.on_node(async move { Ok(lock.guard(lock.inner.try_lock(mode).await?)) })
+        self.node.on_node(async move {
+            lock.node.inner.groups.ready().await;
+            Ok(lock.guard(lock.inner.try_lock(mode).await?))
+        })
     }
 
     /// Lists up to 256 requests: first the holders, then the waiters in order.
@@ -435,7 +447,7 @@ impl Log {
     /// # Errors
     /// [`Error::Codec`] if the entry cannot be encoded, [`CoordinationError::Refused`] if it breaks a limit.
     /// [`CoordinationError::Unavailable`] if the group does not respond: the entry may have been appended.
-    pub fn append(&self, entry: impl IntoEntry) -> Answer<LogOffset> {
+    pub fn append<M>(&self, entry: impl IntoEntry<M>) -> Answer<LogOffset> {
         self.append_read(None, entry.into_entry().map(|entry| vec![entry]))
     }
 
@@ -452,7 +464,7 @@ impl Log {
     ///
     /// # Errors
     /// As for [`append`](Self::append).
-    pub fn append_many(&self, entries: impl IntoIterator<Item: IntoEntry>) -> Answer<LogOffset> {
+    pub fn append_many<M>(&self, entries: impl IntoIterator<Item: IntoEntry<M>>) -> Answer<LogOffset> {
         self.append_read(None, entries.into_iter().map(IntoEntry::into_entry).collect())
     }
 
@@ -499,7 +511,7 @@ impl Log {
     /// [`Refusal::Fenced`] if an entry came with a newer token,
     /// [`Refusal::Version`] while a member of the group runs a release
     /// without fencing; nothing was appended then. Otherwise as [`append`](Self::append).
-    pub fn append_fenced(&self, token: FencingToken, entry: impl IntoEntry) -> Answer<LogOffset> {
+    pub fn append_fenced<M>(&self, token: FencingToken, entry: impl IntoEntry<M>) -> Answer<LogOffset> {
         self.append_read(Some(token), entry.into_entry().map(|entry| vec![entry]))
     }
 

@@ -58,6 +58,13 @@ pub trait Peers: Liveness {
         false
     }
 
+    /// Returns whether this node keeps no data, and may have restarted at the address of a group's founder. If it then founds a
+    /// group among other nodes, the tokens continue from the clock. The caller must let the earlier leases expire before it
+    /// runs the layer. Defaults to `false`.
+    fn may_have_forgotten(&self) -> bool {
+        false
+    }
+
     /// Returns whether this node was [rebuilt](Self::is_rebuilt) in place of the absent node `id`. Defaults to `false`.
     fn replaces(&self, id: &NodeId) -> bool {
         let _ = id;

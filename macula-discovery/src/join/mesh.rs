@@ -27,6 +27,11 @@ pub trait Mesh: Send + Sync + 'static {
     /// Returns the live members through which this node might join after a restart.
     fn peers(&self) -> Vec<Contact>;
 
+    /// Returns whether a member has stopped answering, but has not been declared dead yet.
+    fn is_suspect(&self, _id: NodeId) -> bool {
+        false
+    }
+
     /// Returns the nodes that must be saved for the next run even if they are currently down. They take
     /// priority over all other peers.
     fn essential_peers(&self) -> Vec<NodeId> {

@@ -42,8 +42,11 @@ const OUTAGE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// neighbours.
 const UPTIME_SHARE: u32 = 20;
 
-/// Pause between attempts at a seed whose node has just gone. It grows with the outage, as the one for [`UPTIME_SHARE`] does.
+/// Pause between attempts at a seed whose node has just gone.
 const LOST_SEED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time within which such a seed is expected back. The pause then grows with the delay, as the one for [`UPTIME_SHARE`] does.
+const RESTART_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// Number of members that may all dial a lost seed within [`LOST_SEED_PAUSE`]. In a larger mesh, each dials less often.
 const LOST_SEED_DIALLERS: usize = 8;
@@ -266,7 +269,7 @@ impl BootstrapPlan {
         }
     }
 
-    /// Reports the seeds that have answered, but whose nodes are no longer members.
+    /// Reports the seeds that have answered, but whose nodes are suspected or no longer members.
     pub(super) fn on_lost_seeds(&mut self, now: Timestamp, lost: &[BootstrapTarget]) {
         let pause = self.lost_seed_pause(Duration::ZERO);
         for (target, attempts) in &mut self.targets {
@@ -283,7 +286,8 @@ impl BootstrapPlan {
 
     fn lost_seed_pause(&self, outage: Duration) -> Duration {
         let turns = self.members.div_ceil(LOST_SEED_DIALLERS).max(1);
-        (outage / UPTIME_SHARE).max(LOST_SEED_PAUSE).saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
+        let delay = outage.saturating_sub(RESTART_TIME_MAX);
+        (delay / UPTIME_SHARE).max(LOST_SEED_PAUSE).saturating_mul(u32::try_from(turns).unwrap_or(u32::MAX))
     }
 
     pub(super) fn is_missing_server(&self, target: &BootstrapTarget) -> bool {

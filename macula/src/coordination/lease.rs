@@ -33,6 +33,7 @@ impl Operator<'_> {
         let node = self.node.clone();
         node.warn_if_volatile();
         self.node.coordinate(|layer| async move {
+            node.inner.groups.ready().await;
             let inner = layer.lease(&node.realm(), target, ttl, wait).await?;
             Ok(DelegatedLease { node, inner })
         })

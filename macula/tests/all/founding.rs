@@ -1,10 +1,11 @@
 //! A first node that restarts without its data, on the in-memory network.
 
+use std::path::Path;
 use std::time::Duration;
 
 use macula::Node;
+use macula::coordination::{FencingToken, LockMode, LogOffset};
 use macula::testing::MemoryNetwork;
-use macula_testkit::wait_for_within;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{addr_of, wait_for_members};
@@ -24,45 +25,186 @@ async fn first_election_of_a_lone_node_is_prompt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_first_node_returns_to_the_mesh_and_its_group() {
-    // Six members are too many for the loss of one to look like a partition.
-    for (others, has_crashed, absence) in [(3, false, 3), (6, true, 20)] {
-        let folder = tempfile::tempdir().unwrap();
+async fn wait_for_an_earlier_mesh_does_not_count_towards_timeouts() {
+    let builder = Node::builder().listen("10.9.0.1:4000").in_memory(&MemoryNetwork::new(1));
+    let node = builder.start().await.unwrap();
+    let begun = Instant::now();
+    let lock = node.lock("inventory").unwrap();
+    let (waited, tried) =
+        tokio::join!(lock.acquire_shared(Duration::from_millis(500)), lock.try_lock(LockMode::Shared));
+    assert!(waited.unwrap().is_held() && tried.unwrap().is_held());
+    assert_eq!(begun.elapsed().as_secs(), 5);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stop {
+    Shutdown,
+    /// Closes the connections without leaving the mesh.
+    Drop,
+    Crash,
+}
+
+/// Candidates that have joined through a first node without a data directory.
+struct Mesh {
+    network: MemoryNetwork,
+    first: Node,
+    others: Vec<Node>,
+}
+
+impl Mesh {
+    /// Starts the first node and `others` more, of which three keep their data in `folder`.
+    async fn start(others: usize, folder: Option<&Path>) -> Self {
         let network = MemoryNetwork::new(2);
         let first = Node::builder().in_memory(&network).start().await.unwrap();
-        let seed = addr_of(&first);
         first.election(ELECTION).unwrap().campaign("first").await.unwrap();
         let mut nodes = Vec::new();
         for number in 0..others {
-            let builder = Node::builder().in_memory(&network).seed(&seed);
-            let builder =
-                if number < 3 { builder.data_dir(folder.path().join(number.to_string())) } else { builder };
+            let mut builder = Node::builder().in_memory(&network).seed(&addr_of(&first));
+            // Even the longest gap between two probes of the first node is then well within its wait.
+            builder = builder.set("membership.protocol_period", "500ms");
+            if let Some(folder) = folder.filter(|_| number < 3) {
+                builder = builder.data_dir(folder.join(number.to_string()));
+            }
             let node = builder.start().await.unwrap();
             node.election(ELECTION).unwrap().campaign("other").await.unwrap();
             nodes.push(node);
         }
         wait_for_members(&nodes.iter().chain([&first]).collect::<Vec<_>>()).await;
-        sleep(Duration::from_secs(12)).await;
-        if has_crashed {
-            network.crash(first.node_id());
-        }
-        first.shutdown().await;
-        sleep(Duration::from_secs(absence)).await;
-        let leader = nodes.iter().position(leads).unwrap();
+        sleep(Duration::from_secs(8)).await;
+        Self { network, first, others: nodes }
+    }
 
-        let first = Node::builder().listen(&seed).in_memory(&network).start().await.unwrap();
-        let election = first.election(ELECTION).unwrap();
-        election.campaign("first").await.unwrap();
-        let has_returned = async || match first.members().len() {
-            members if members > others => Ok(()),
-            members => Err(members),
+    async fn restart_first(&mut self, stop: Stop, absence: Duration) {
+        let seed = addr_of(&self.first);
+        let closed = self.first.closed();
+        let first = std::mem::replace(&mut self.first, self.others[0].clone());
+        match stop {
+            Stop::Shutdown => first.shutdown().await,
+            Stop::Drop => {}
+            Stop::Crash => self.network.crash(first.node_id()),
+        }
+        drop(first);
+        closed.cancelled().await;
+        sleep(absence).await;
+        self.first = Node::builder().listen(&seed).in_memory(&self.network).start().await.unwrap();
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.others.iter().chain([&self.first])
+    }
+
+    /// Runs `work`, and asserts that there is at most one leader meanwhile.
+    async fn with_one_leader<T>(&self, work: impl Future<Output = T>) -> T {
+        let watch = async {
+            while self.nodes().filter(|node| leads(node)).count() <= 1 {
+                sleep(Duration::from_millis(50)).await;
+            }
         };
-        wait_for_within(Duration::from_secs(15), "the members find their seed again", has_returned).await;
-        sleep(Duration::from_secs(1)).await;
-        assert!(leads(&nodes[leader]) && !leads(&first));
-        assert_eq!(election.get_leader().await.unwrap().unwrap().owner, nodes[leader].node_id());
-        for node in nodes.iter().chain([&first]) {
+        tokio::select! {
+            biased;
+            () = watch => panic!("two nodes lead"),
+            output = work => output,
+        }
+    }
+
+    async fn shut_down(&self) {
+        for node in self.nodes() {
             node.shutdown().await;
         }
     }
+}
+
+async fn next_token(node: &Node) -> FencingToken {
+    let guard = node.lock("inventory").unwrap().acquire(Duration::from_secs(10)).await.unwrap();
+    let token = guard.token();
+    guard.release().await.unwrap();
+    token
+}
+
+async fn assert_first_node_returns_to_its_group(others: usize, stop: Stop, absence: Duration) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut mesh = Mesh::start(others, Some(folder.path())).await;
+    mesh.first.log("moves").unwrap().append("e4").await.unwrap();
+    let before = next_token(&mesh.first).await;
+    mesh.restart_first(stop, absence).await;
+
+    let use_at_once = async {
+        let campaign = mesh.first.election(ELECTION).unwrap().campaign("first");
+        let append = mesh.first.log("moves").unwrap().append("e5");
+        let (campaign, offset, token) = tokio::join!(campaign, append, next_token(&mesh.first));
+        campaign.unwrap();
+        assert_eq!(offset.unwrap(), LogOffset(1), "after {stop:?}");
+        assert!(token > before);
+        sleep(Duration::from_secs(2)).await;
+    };
+    mesh.with_one_leader(use_at_once).await;
+    assert!(mesh.others.iter().any(leads));
+    mesh.shut_down().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_node_that_restarts_at_once_grants_nothing_outside_its_group() {
+    for stop in [Stop::Shutdown, Stop::Drop] {
+        assert_first_node_returns_to_its_group(3, stop, Duration::ZERO).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_node_that_returns_later_grants_nothing_outside_its_group() {
+    // Six members are too many for the loss of one to look like a partition.
+    assert_first_node_returns_to_its_group(6, Stop::Crash, Duration::from_secs(15)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_keep_growing_if_the_group_has_ended_with_the_first_node() {
+    for stop in [Stop::Shutdown, Stop::Drop] {
+        let mut mesh = Mesh::start(2, None).await;
+        let before = next_token(&mesh.others[0]).await;
+        mesh.restart_first(stop, Duration::ZERO).await;
+        let use_at_once = async {
+            // The others may report the old group until they know that its voter is dead.
+            let _ = mesh.first.election(ELECTION).unwrap().campaign("first").await;
+            sleep(Duration::from_secs(10)).await;
+            assert!(next_token(&mesh.others[0]).await > before);
+        };
+        mesh.with_one_leader(use_at_once).await;
+        assert!(mesh.nodes().any(leads));
+        mesh.shut_down().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_node_founds_no_group_while_a_voter_with_a_disk_is_cut_off() {
+    let folder = tempfile::tempdir().unwrap();
+    let network = MemoryNetwork::new(3);
+    let voter = Node::builder().in_memory(&network).data_dir(folder.path()).start().await.unwrap();
+    voter.election(ELECTION).unwrap().campaign("voter").await.unwrap();
+    let first = Node::builder().listen("10.9.0.1:4000").in_memory(&network).start().await.unwrap();
+    voter.join(&addr_of(&first)).await.unwrap();
+    first.election(ELECTION).unwrap().campaign("first").await.unwrap();
+
+    network.partition_sides(&[first.node_id()], &[voter.node_id()]);
+    let mesh = Mesh { network, first, others: vec![voter] };
+    mesh.with_one_leader(sleep(Duration::from_secs(30))).await;
+    assert!(mesh.first.members().len() == 1 && leads(&mesh.others[0]));
+    mesh.shut_down().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_of_a_first_node_that_was_cut_off_yields() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut mesh = Mesh::start(3, Some(folder.path())).await;
+    mesh.restart_first(Stop::Shutdown, Duration::from_secs(3)).await;
+    let others: Vec<_> = mesh.others.iter().map(Node::node_id).collect();
+    mesh.network.partition_sides(&[mesh.first.node_id()], &others);
+    let leader = mesh.others.iter().find(|node| leads(node)).unwrap();
+    let election = mesh.first.election(ELECTION).unwrap();
+    election.campaign("first").await.unwrap();
+
+    mesh.network.heal_all();
+    wait_for_members(&mesh.nodes().collect::<Vec<_>>()).await;
+    sleep(Duration::from_secs(1)).await;
+    assert!(leads(leader) && !leads(&mesh.first));
+    assert_eq!(election.get_leader().await.unwrap().unwrap().owner, leader.node_id());
+    mesh.shut_down().await;
 }

@@ -88,6 +88,8 @@ pub(crate) struct State<S: LogStore> {
     pub(super) given_up: Option<GroupId>,
     /// A node that was found to have a copy of a group without live voters.
     pub(super) survivor: Option<NodeId>,
+    /// The last group of which a live voter was seen to have a disk.
+    pub(super) durable_group: Option<GroupId>,
     /// Voters that have reported another group, each with the group that it has left.
     departed: Vec<(GroupId, NodeId)>,
 }
@@ -130,6 +132,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             previous: None,
             given_up: None,
             survivor: None,
+            durable_group: None,
             departed: Vec::new(),
         };
         Arc::new(Self {
@@ -388,7 +391,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// Returns whether this node, which knows no group, starts to use the reported one.
     fn adopts(&self, report: &GroupReport<'_>) -> bool {
         let previous = self.state.lock().previous.as_ref().map(|info| info.group);
-        !report.is_diversion(previous, !self.misses_group())
+        !report.is_diversion(previous, !self.misses_group()) && !self.has_ended_with_last_run(report.info)
     }
 
     /// Returns whether this node has no replica, and all voters of its group are gone or in another group.
@@ -433,6 +436,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) fn learn(&self, from: NodeId, reported: &GroupInfo) {
         let report = self.report(from, reported);
         self.note_departure(from, reported);
+        self.note_disks(reported);
         if self.group_id() != Some(reported.group) && self.is_client_of_lost_group() && self.adopts(&report) {
             // Its next request would do the same. Until then, it would report a conflict that nobody can resolve.
             self.forget_info();

@@ -25,12 +25,35 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return None;
         }
         let info = self.known().or_else(|| self.state.lock().previous.clone())?;
-        let others = peers.others(&self.realm);
-        // In a mesh without disks, a group ends with its founder.
-        let is_durable = self.config.eligible || others.iter().any(|node| peers.is_site(node));
-        let is_absent =
-            !info.voters.is_empty() && info.voters.iter().all(|voter| !others.contains(&voter.node));
-        (is_durable && is_absent && self.had_replica().is_ok_and(|had| !had)).then_some(info)
+        (self.may_return(&info) && self.is_absent(&info) && self.had_replica().is_ok_and(|had| !had))
+            .then_some(info)
+    }
+
+    /// Returns whether a reported group was probably in this node's memory before its restart. Idle clients keep reporting it.
+    pub(super) fn has_ended_with_last_run(&self, info: &GroupInfo) -> bool {
+        self.env.peers.may_have_forgotten() && !self.may_return(info) && self.is_absent(info)
+    }
+
+    /// Records whether a live voter of a reported group has a disk, which the membership no longer shows once it is gone.
+    pub(super) fn note_disks(&self, info: &GroupInfo) {
+        let peers = &self.env.peers;
+        if peers.may_have_forgotten()
+            && info.voters.iter().any(|voter| peers.is_present(&voter.node) && peers.is_eligible(&voter.node))
+        {
+            self.state.lock().durable_group = Some(info.group);
+        }
+    }
+
+    fn is_absent(&self, info: &GroupInfo) -> bool {
+        let others = self.env.peers.others(&self.realm);
+        !info.voters.is_empty() && info.voters.iter().all(|voter| !others.contains(&voter.node))
+    }
+
+    /// Returns whether a group may outlast the absence of its voters. In a mesh without disks, it ends with its founder.
+    fn may_return(&self, info: &GroupInfo) -> bool {
+        let peers = &self.env.peers;
+        let has_disks = info.voters.len() > 1 || self.state.lock().durable_group == Some(info.group);
+        has_disks || self.config.eligible || peers.others(&self.realm).iter().any(|node| peers.is_site(node))
     }
 
     /// Returns the [absent group](Self::absent_group), unless a live node is known to have a copy to recover.

@@ -319,6 +319,11 @@ impl<T: Transport, S: LogStore> DiskAudit<T, S> {
         self.have_leases_expired.store(uptime >= TTL_MAX, Ordering::Relaxed);
     }
 
+    /// Records that this node founds a group, and need not wait for the leases of an earlier one.
+    pub(crate) fn note_leases_expired(&self) {
+        self.have_leases_expired.store(true, Ordering::Relaxed);
+    }
+
     fn had_copies(&self) -> bool {
         self.agent.state.lock().participation.replica().is_some_and(|replica| replica.starts.had_copies)
     }

@@ -488,9 +488,13 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         // The node may have granted tokens in a group that it founded after the backup, and so may a lost server.
         let peers = &self.agent.env.peers;
         let follows_group = peers.is_restored() || self.agent.absent_group().is_some();
-        replica.starts.had_copies = follows_group || peers.is_rebuilt();
+        // The others may have tokens of a group that ended with this node's last run.
+        let may_follow_own = peers.may_have_forgotten() && !peers.others(&self.agent.realm).is_empty();
+        replica.starts.had_copies = follows_group || peers.is_rebuilt() || may_follow_own;
         if !follows_group && peers.is_rebuilt() {
             self.audit.note_rebuilt();
+        } else if !follows_group && may_follow_own {
+            self.audit.note_leases_expired();
         }
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.

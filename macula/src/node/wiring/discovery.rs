@@ -11,7 +11,7 @@ use macula_discovery::{
     Anchor, AnchorStatus, CutOff, Joined, Joiner, Mesh, PeerSources, SavedFiles, Seed, SeedList, SeedOrigin,
     TargetStatus,
 };
-use macula_membership::{Event, EventReceiver, Member, Membership, MembershipError};
+use macula_membership::{Event, EventError, EventReceiver, Member, MemberState, Membership, MembershipError};
 use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
 use macula_pubsub::Scope;
@@ -31,6 +31,9 @@ use crate::node::wiring::{anchors, first_seeds, network, segments};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
 const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time within which the members of a mesh dial a seed that has restarted. A dial that gets no answer repeats its first
+/// packet after up to 3 s, and a crash takes about as long to be noticed.
+const REDIAL_TIME: Duration = Duration::from_secs(5);
 /// Maximum time for which joining waits to learn the mesh's durable subscriptions.
 const DURABLE_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time for which joining then waits until messages go straight to those subscriptions.
@@ -284,6 +287,18 @@ impl Discovery {
         }
     }
 
+    /// Waits until a member has dialled this node, or those of an earlier run would have done so. Also waits until the
+    /// leases of that run have expired, which last for `lease_time`.
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
+    pub(crate) async fn wait_for_former_mesh(&self, lease_time: Duration) {
+        let mut events = self.core().membership.subscribe();
+        let dialled = async {
+            sleep_until(self.started + lease_time).await;
+            while self.is_alone() && !matches!(events.recv().await, Err(EventError::Closed)) {}
+        };
+        let _ = timeout_at(self.started + REDIAL_TIME, boxed(dialled)).await;
+    }
+
     pub(crate) fn has_arrived(&self) -> bool {
         self.joiner.is_settled()
     }
@@ -396,6 +411,11 @@ impl Mesh for Layers {
                 || self.core.transport.is_connected(&member.id())
         });
         peers.map(|member| Contact::clone(&member.contact)).collect()
+    }
+
+    fn is_suspect(&self, id: NodeId) -> bool {
+        let members = self.core.membership.members();
+        members.iter().any(|member| member.id() == id && member.state == MemberState::Suspect)
     }
 
     /// A node that restarts with an expired certificate can only connect to holders of the authority's key.

@@ -18,9 +18,10 @@ use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use macula_trust::MeshFiles;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tokio_util::sync::CancellationToken;
 
 use crate::StartError;
-use crate::config::{Config, GroupTiming};
+use crate::config::{Config, GroupTiming, Origin};
 use crate::data_dir::DataDir;
 use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
@@ -52,6 +53,10 @@ pub(crate) struct Groups {
     /// Realms whose groups are founded at startup, because the number of nodes may differ from the expected
     /// one by the time of first use.
     founded_early: Vec<Realm>,
+    /// Time for which the leases of an earlier run may last, if this node [may have forgotten](Peers::may_have_forgotten) one.
+    former_lease_time: Option<Duration>,
+    /// Cancelled once this node no longer waits for the mesh of such a run.
+    former_mesh_awaited: CancellationToken,
 }
 
 impl Groups {
@@ -69,6 +74,9 @@ impl Groups {
         let store = Arc::new(store(data, is_restored, start_options, metrics.clone())?);
         let sites =
             Arc::new(SiteClassifier::new(core.membership.clone(), core.peer_view.trust_store.clone()));
+        let settings = settings(config, start_options, core.transport.local().id, data);
+        let may_have_forgotten =
+            settings.founding == Founding::Alone && data.is_none() && has_fixed_port(config);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
@@ -76,6 +84,7 @@ impl Groups {
                 view: core.peer_view.clone(),
                 sites: sites.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
+                may_have_forgotten,
                 restoration,
                 mesh_files: data.map(|data| MeshFiles::of(data.path())),
             }),
@@ -83,7 +92,6 @@ impl Groups {
             gate: start_options.gate.clone(),
             seed,
         };
-        let settings = settings(config, start_options, core.transport.local().id, data);
         let layer = Coordination::new(environment, config.node.realms.clone(), &settings);
         let role = Arc::new(ReplicaRole::new(core, config, &start_options.gate, data));
         let state = state::layer(core, config, start_options, data, role.clone(), seed);
@@ -108,7 +116,17 @@ impl Groups {
             has_warned: Arc::default(),
             metrics,
             founded_early,
+            former_lease_time: may_have_forgotten.then_some(settings.session_ttl),
+            former_mesh_awaited: CancellationToken::new(),
         })
+    }
+
+    /// Waits until this node has had time to learn of a group that it has forgotten. Timeouts that the caller has chosen
+    /// start afterwards, because they may be shorter.
+    pub(crate) async fn ready(&self) {
+        if self.former_lease_time.is_some() {
+            self.former_mesh_awaited.cancelled().await;
+        }
     }
 
     pub(crate) fn spawn(
@@ -120,17 +138,27 @@ impl Groups {
         let captures = self.captures.clone();
         let multicast = discovery.clone();
         let realms = self.founded_early.clone();
+        let former_lease_time = self.former_lease_time;
+        let awaited = self.former_mesh_awaited.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
             let layer = layer.clone();
             let captures = captures.clone();
             let discovery = multicast.clone();
             let realms = realms.clone();
+            let awaited = awaited.clone();
             async move {
-                // Wait for multicast discovery first, because separately founded groups never merge.
+                // Look for a mesh first, because separately founded groups grant the same locks.
+                let search = async {
+                    discovery.wait_for_multicast().await;
+                    if let Some(lease_time) = former_lease_time {
+                        discovery.wait_for_former_mesh(lease_time).await;
+                    }
+                };
                 tokio::select! {
                     () = stop.cancelled() => {}
-                    () = discovery.wait_for_multicast() => {}
+                    () = search => {}
                 }
+                awaited.cancel();
                 tokio::select! {
                     () = layer.run(stop) => {}
                     () = ask_for_groups(&layer, &realms) => {}
@@ -263,6 +291,7 @@ struct GroupPeers {
     view: Arc<PeerView>,
     sites: Arc<SiteClassifier>,
     adapts_timing: bool,
+    may_have_forgotten: bool,
     restoration: Option<Arc<Restoration>>,
     mesh_files: Option<MeshFiles>,
 }
@@ -317,6 +346,10 @@ impl Peers for GroupPeers {
         let mut absent = store.key_holders();
         absent.retain(|holder| *holder != me && !self.is_present(holder));
         (*id == me || absent == [*id] || store.is_retired(id)) && self.is_rebuilt()
+    }
+
+    fn may_have_forgotten(&self) -> bool {
+        self.may_have_forgotten
     }
 
     fn is_restored(&self) -> bool {
@@ -380,6 +413,12 @@ fn store(
         Some(data) => RedbStore::open_when_possible(&data.groups_file(), options, metrics),
         None => RedbStore::in_memory(options, metrics),
     })
+}
+
+/// Returns whether a node without a data directory has the same port in every run, so that it can be the seed of others.
+fn has_fixed_port(config: &Config) -> bool {
+    let is_configured = config.entry("node.address").is_ok_and(|entry| entry.origin != Origin::Default);
+    is_configured && config.node.address.port() != 0
 }
 
 /// Derives the founding mode and voter settings from the configuration.
