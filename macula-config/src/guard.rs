@@ -29,7 +29,7 @@ const ADDRESSES: [&str; 9] = [
 ];
 
 /// The other keys that decide who is admitted, or where messages go.
-const ACCESS: [&str; 24] = [
+const ACCESS: [&str; 25] = [
     "admin.http_names",
     "admin.remote",
     "admin.site_metrics",
@@ -38,6 +38,7 @@ const ACCESS: [&str; 24] = [
     "forward.services",
     "gateway.anonymous",
     "gateway.filter_subscriptions",
+    "gateway.ignore_unknown_users",
     "gateway.links_file",
     "gateway.origins",
     "plugins.enabled",

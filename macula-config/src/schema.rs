@@ -645,6 +645,10 @@ schema! {
         /// none (`never`). A policy refers to them as `user:anonymous`.
         anonymous: Anonymous = Kind::Choice(Anonymous::WORDS), Some("local"), Change::Live;
 
+        /// Whether a client whose user name is not in the users file counts as anonymous, where such clients may connect.
+        /// Without a users file, that is always so.
+        ignore_unknown_users: bool = Kind::Flag, Some("false"), Change::Live;
+
         /// File of users and password hashes in `mosquitto_passwd` format, as written by
         /// `macula_ctl user add`. It is reloaded when it changes, and a configured file must exist and be
         /// readable. If unset, the optional file `users` in the data directory is used.

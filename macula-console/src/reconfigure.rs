@@ -1,6 +1,8 @@
 //! Configuration changes through the admin API. A change is in effect when the response is sent, or it is
 //! undone entirely.
 
+use std::net::SocketAddr;
+
 use macula::Node;
 use macula::config::{ConfigEdit, ConfigError, Entry};
 
@@ -132,7 +134,12 @@ fn gateway_errors(node: &Node) -> Vec<(String, String)> {
 /// change.
 async fn apply_to_gateway(node: &Node, keys: &[&str], known: &[(String, String)]) -> Result<(), Failure> {
     let Some(gateway) = node.operator().gateway() else { return Ok(()) };
-    let failed = gateway.follow().await.err();
+    // A site must accept its settings while another program has one of its ports.
+    let is_tolerated = |error: &str| {
+        node.operator().config().supervision.partial_start
+            && known.iter().any(|(known, _)| is_same_port_error(known, error))
+    };
+    let failed = gateway.follow().await.err().filter(|error| !is_tolerated(error));
     // The reload reports each error only once, and the gateway's periodic check may have seen it first.
     let is_caused = |trouble: &(String, String)| {
         let (error, _) = trouble;
@@ -140,11 +147,35 @@ async fn apply_to_gateway(node: &Node, keys: &[&str], known: &[(String, String)]
             || keys.iter().any(|key| error.starts_with(&format!("`{key}`")))
             || error.starts_with(&format!("`{GATEWAY_PREFIX}")) && !known.contains(trouble)
     };
-    let caused = gateway.troubles().into_iter().find(is_caused);
+    let caused = gateway.troubles().into_iter().filter(|(error, _)| !is_tolerated(error)).find(is_caused);
     match caused.or(failed.map(|error| (error, String::new()))) {
         Some((error, fix)) => {
             Err(Failure::new(ErrorCode::Conflict, error).hint(Some(&*fix).filter(|fix| !fix.is_empty())))
         }
         None => Ok(()),
+    }
+}
+
+/// Returns whether two errors of the form `KEY: ADDRESS: CAUSE` differ at most in the address's host.
+fn is_same_port_error(one: &str, other: &str) -> bool {
+    fn parts(error: &str) -> Option<(&str, u16, &str)> {
+        let (key, rest) = error.split_once(": ")?;
+        let (address, cause) = rest.split_once(": ")?;
+        Some((key, address.parse::<SocketAddr>().ok()?.port(), cause))
+    }
+    parts(one).is_some_and(|one| Some(one) == parts(other))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_port_is_the_same_error_at_any_address() {
+        let is_same = |other| is_same_port_error("`gateway.mqtt`: [::]:1883: in use", other);
+        assert!(is_same("`gateway.mqtt`: 0.0.0.0:1883: in use"));
+        assert!(!is_same("`gateway.mqtt`: [::]:1884: in use"));
+        assert!(!is_same("`gateway.mqtt`: 192.0.2.1:1883: no such address"));
+        assert!(!is_same("`gateway.http`: [::]:1883: in use"));
     }
 }

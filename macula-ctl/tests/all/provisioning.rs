@@ -381,3 +381,18 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     assert!(!user.ctl(&["events", "--level", "warn"]).stdout().contains("may not"));
     assert!(fleet(&user, join).1.contains("is a site already"));
 }
+
+#[test]
+fn a_broker_without_users_keeps_admitting_devices_that_send_a_name() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init");
+    let config = user.home().join("macula.toml");
+    fs::write(&config, "node.data_dir = 'own'\ngateway.mqtt = '127.0.0.1:0'\n").unwrap();
+    succeeds(&user, "join site.toml --config macula.toml");
+    fs::copy(config, user.home().join("site.toml")).unwrap();
+    let _home = board(&user, "home", "home");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert_eq!(Device::connect(&mqtt(&user, "home"), "plug", Some(("DVES_USER", "DVES_PASS"))).1, 0);
+    assert!(sensor(&user, "home", "wrong").is_none());
+    assert!(sensor(&user, "home", "old").is_some());
+}

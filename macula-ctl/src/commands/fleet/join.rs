@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use macula::config::fleet::portable_line;
-use macula::config::{Config, Entry, Origin, RawConfig, Value, saved};
+use macula::config::{Anonymous, Config, Entry, Origin, RawConfig, Value, saved};
 use macula::data_dir::{BaseDirs, DataDir, file};
 use serde_json::json;
 
@@ -30,6 +30,7 @@ const LISTENER_KEYS: [&str; 6] = [
 ];
 
 const USERS_KEY: &str = "gateway.users_file";
+const UNKNOWN_USERS_KEY: &str = "gateway.ignore_unknown_users";
 
 const RULES_LOST: &str = "its access rules give way to the fleet's policy, which may allow its users more: add them to \
                           the server's policy.toml";
@@ -165,6 +166,10 @@ async fn convert(
             text += &portable_line(key, &entry.value.to_string());
         }
     }
+    // Devices often send a default user name, which would start to count once the fleet adds its users.
+    if has_listeners && board.ignores_credentials() && !text.contains(UNKNOWN_USERS_KEY) {
+        text += &portable_line(UNKNOWN_USERS_KEY, "true");
+    }
     RawConfig::new().text(config_file, &text).build().map_err(|errors| misconfigured(&errors))?;
     let failed = |error| CliError::io(config_file.display())(error);
     let former = config_file.with_extension("toml.former");
@@ -207,6 +212,12 @@ impl Board {
 
     fn has(&self, entry: &str) -> bool {
         self.data_dir.join(entry).exists()
+    }
+
+    /// Returns whether the gateway admits anonymous clients, and has no users.
+    fn ignores_credentials(&self) -> bool {
+        let gateway = &self.effective.gateway;
+        gateway.anonymous != Anonymous::Never && gateway.users_file.is_none() && !self.has("users")
     }
 
     /// Fails if the node cannot become a site, or is part of a fleet already.

@@ -3,6 +3,7 @@
 use macula_diagnostics::health::HealthFinding;
 use macula_diagnostics::health::name::CONFIG;
 use macula_diagnostics::{Finding, Severity};
+use macula_trust::MeshFiles;
 
 use crate::Node;
 use crate::config::Origin;
@@ -59,6 +60,11 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
                        fleet file prevents that";
         findings.push(Finding::ok(CONFIG, message));
     }
+    if config.bootstrap.enrol_in_background && has_own_mesh(node) {
+        let message = "the node cannot enrol with `bootstrap.ticket`, because it has a mesh of its own";
+        let advice = "run `macula_ctl fleet join` with the fleet's site.toml";
+        findings.push(Finding::warning(CONFIG, message, advice));
+    }
     let is_enrolling = node.inner.discovery.enrolment_wait().is_some();
     if !is_enrolling && core.transport.as_quic().is_some_and(|quic| quic.authorities().is_empty()) {
         let message = |key| format!("`{key}` has no effect in an open mesh");
@@ -71,6 +77,14 @@ fn ineffective_settings(node: &Node) -> Vec<HealthFinding> {
         }
     }
     findings
+}
+
+/// Returns whether the node has founded its mesh, and that mesh has not issued the configured ticket.
+fn has_own_mesh(node: &Node) -> bool {
+    let config = node.operator().config();
+    let files = node.operator().data_dir().map(MeshFiles::of);
+    config.bootstrap.ticket.as_ref().is_some_and(|ticket| ticket.issuer().id != node.node_id())
+        && files.is_some_and(|files| files.used_ticket().is_none() && files.key_version().is_some())
 }
 
 #[cfg(test)]
