@@ -36,16 +36,16 @@ def run(*command: str | Path, seconds: float = 2 * TIMEOUT_SECONDS) -> str:
     return result.stdout.strip()
 
 
-def eventually(attempt: Callable[[], T]) -> T:
-    """Retries `attempt` until it succeeds, for at most a minute."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+def eventually(attempt: Callable[[], T], seconds: float = TIMEOUT_SECONDS, pause_seconds: float = 0.1) -> T:
+    """Retries `attempt` until it succeeds or the time is up."""
+    deadline = time.monotonic() + seconds
     while True:
         try:
             return attempt()
         except Failed:
             if time.monotonic() > deadline:
                 raise
-            time.sleep(0.1)
+            time.sleep(pause_seconds)
 
 
 def documented_commands(heading: str) -> str:

@@ -58,9 +58,14 @@ class Roots:
 
     def add_installers(self, root: Path) -> None:
         run("cp", "--archive", self.bare(), root)
-        inside = ["unshare", "--mount", "--pid", "--fork", f"--root={root}", "--mount-proc"]
         script = "apt-get update && apt-get install --yes --no-install-recommends python3-venv npm && apt-get clean"
-        run(*inside, "env", "DEBIAN_FRONTEND=noninteractive", "sh", "-c", script, seconds=BUILD_TIMEOUT_SECONDS)
+        run_inside(root, script)
+
+
+def run_inside(root: Path, script: str) -> None:
+    """Runs a script in a file system that is not booted, with the host's network."""
+    inside = ["unshare", "--mount", "--pid", "--fork", f"--root={root}", "--mount-proc"]
+    run(*inside, "env", "DEBIAN_FRONTEND=noninteractive", "sh", "-ec", script, seconds=BUILD_TIMEOUT_SECONDS)
 
 
 def mirror_of_apt() -> str | None:

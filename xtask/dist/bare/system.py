@@ -43,7 +43,7 @@ def booted(root: Path, release: Path) -> Iterator[System]:
     nspawn = ["systemd-nspawn", "--boot", f"--directory={root}", "--volatile=overlay", "--private-network"]
     nspawn += [f"--machine=macula-bare-{os.getpid()}", "--hostname=localhost", f"--bind-ro={release}:{RELEASE}"]
     nspawn += ["--register=no", "--link-journal=no", "--console=pipe"]
-    with control_group() as command, tempfile.TemporaryFile("w+") as log:
+    with control_group(f"macula-bare-{os.getpid()}") as command, tempfile.TemporaryFile("w+") as log:
         process = subprocess.Popen(command(nspawn), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         try:
             system = eventually(lambda: None if process.poll() is not None else running(process.pid))
@@ -69,14 +69,14 @@ def running(nspawn: int) -> System:
 
 
 @contextmanager
-def control_group() -> Iterator[Callable[[list[str]], list[str]]]:
+def control_group(name: str) -> Iterator[Callable[[list[str]], list[str]]]:
     """Yields a wrapper for the boot command, which supplies a cgroup if the host does not run systemd."""
     if Path("/run/systemd/system").is_dir():
         yield lambda nspawn: nspawn
         return
     trees = run("findmnt", "--list", "--noheadings", "--types", "cgroup,cgroup2", "--output", "TARGET,FSTYPE,OPTIONS")
     paths = [tree.split()[0] for tree in trees.splitlines() if " cgroup2 " in tree or "name=systemd" in tree]
-    groups = [Path(place, f"macula-bare-{os.getpid()}") for place in paths]
+    groups = [Path(place, name) for place in paths]
     for group in groups:
         group.mkdir()
     enter = "".join(f"echo $$ > {group}/cgroup.procs; " for group in groups)

@@ -35,6 +35,9 @@ def build(release: Release) -> tuple[str, bytes]:
     ]
     pages = sorted((release.programs / "man").iterdir())
     files += [File(f"usr/share/man/man1/{page.name}.gz", compressed(page.read_bytes())) for page in pages]
+    # Error messages and help texts name these pages.
+    manual = sorted(page.relative_to(release.root).as_posix() for page in (release.root / "docs").glob("**/*.md"))
+    files += [File(f"usr/share/doc/macula/{page}", release.text(page)) for page in manual]
     size = sum(len(file.content) for file in files)
     control = [File("control", fields(release, size).encode()), File("conffiles", b"/etc/macula/macula.toml\n")]
     control.append(File("md5sums", "".join(map(checksum, files)).encode()))

@@ -73,7 +73,8 @@ def test_debian_package_has_service_and_conffiles(release: Release) -> None:
     assert set(names(parts["control.tar.gz"])) == control
     files = names(parts["data.tar.gz"])
     assert files["./usr/bin/macula_ctl"] == 0o755
-    assert set(files) == {
+    assert "./usr/share/doc/macula/docs/reference/configuration.md" in files
+    assert {file for file in files if not file.endswith(".md")} == {
         "./etc/macula/macula.toml",
         "./usr/bin/macula_ctl",
         "./usr/lib/systemd/system/macula.service",

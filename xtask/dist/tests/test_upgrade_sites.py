@@ -22,6 +22,7 @@ COMMANDS = {
     "gpgv": 'cat "$3" "$6" | cmp -s - "$5"',
     "id": "echo 0",
     "dpkg": """if [ "$1" = --compare-versions ]; then ! printf '%s\\n' "$4" "$2" | sort -CV; exit; fi
+        [ "${SITE##*/}" != locked ] || ! mkdir "$SITE/lock" || { echo "was locked by another process"; exit 2; }
         echo install $(cat "$3") $(ls "$SITE/data") >>"$SITE/steps"
         cp "$3" "$SITE/next" && mv "$SITE/next" "$SITE/version" """,
     "dpkg-query": 'cat "$SITE/version"',
@@ -76,6 +77,12 @@ def test_all_sites_are_upgraded(tmp_path: Path) -> None:
     code, output, versions = upgrade(tmp_path, {"a": "1", "b": "2", "c": "1"})
     assert (code, set(versions.values())) == (0, {"2"}), output
     assert "b: already has 2" in output
+
+
+def test_a_downgrade_waits_for_the_lock_of_dpkg(tmp_path: Path) -> None:
+    code, output, versions = upgrade(tmp_path, {"locked": "2"}, new="1", previous="2")
+    assert (code, versions) == (0, {"locked": "1"}), output
+    assert "locked: downgraded" in output
 
 
 def test_a_site_that_does_not_return_rolls_back_and_stops_the_rest(tmp_path: Path) -> None:
