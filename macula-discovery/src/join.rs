@@ -47,6 +47,9 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// Interval between reviews of the anchors and the uplink.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Timeout for finding another node in place of a suspected one. It covers the third packet of a handshake.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(3_500);
+
 /// The result of a successful join.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joined {
@@ -467,7 +470,10 @@ impl<M: Mesh> Joiner<M> {
             Err(error) => return Err(JoinError::Address { addr, cause: error.to_string() }),
         };
         let transport = self.mesh().transport();
-        let answer = first_to_answer(transport, addrs.clone()).await;
+        let answer = match boxed(self.successor_at(seed, &addrs)).await {
+            Some((id, at)) => transport.reconnect(Contact::new(id, at)).await.map(|peer| (at, peer)),
+            None => first_to_answer(transport, addrs.clone()).await,
+        };
         match &answer {
             Ok((_, peer)) => self.record_answer(seed, peer.id),
             Err(TransportError::Myself) => self.record_answer(seed, transport.local().id),
@@ -482,6 +488,14 @@ impl<M: Mesh> Joiner<M> {
             Err(cause) => self.connected_peer_at(&addrs).ok_or(JoinError::Connect { addr, cause })?,
         };
         Ok(Joined { seed, members: self.mesh().peer_count() + 1, took: started.elapsed() })
+    }
+
+    /// Returns the node that now answers at `seed`, if the one that did before is suspected and has been replaced.
+    async fn successor_at(&self, seed: &Seed, addrs: &[SocketAddr]) -> Option<(NodeId, SocketAddr)> {
+        let before =
+            self.shared.answered.lock().iter().find(|(known, _)| known == seed).map(|(_, node)| *node);
+        let suspect = before.filter(|node| self.mesh().is_suspect(*node))?;
+        timeout(SUCCESSOR_TIMEOUT, self.mesh().find_successor(suspect, addrs)).await.ok()?
     }
 
     /// Returns the seeds at which another node has answered that is now suspected or no longer a member.

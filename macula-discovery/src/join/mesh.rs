@@ -1,5 +1,7 @@
 //! The interface through which the join loop accesses the transport, membership and routing table.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use macula_proto::{Contact, NodeId};
 use macula_transport::{AddressBook, Transport};
@@ -30,6 +32,16 @@ pub trait Mesh: Send + Sync + 'static {
     /// Returns whether a member has stopped answering, but has not been declared dead yet.
     fn is_suspect(&self, _id: NodeId) -> bool {
         false
+    }
+
+    /// Returns the node that has taken the place of `id` at one of `addrs`, and its address. This needs a new handshake,
+    /// because the connection to `id` stays open until that is declared dead.
+    fn find_successor(
+        &self,
+        _id: NodeId,
+        _addrs: &[SocketAddr],
+    ) -> impl Future<Output = Option<(NodeId, SocketAddr)>> + Send {
+        async { None }
     }
 
     /// Returns the nodes that must be saved for the next run even if they are currently down. They take

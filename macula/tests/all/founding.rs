@@ -1,4 +1,4 @@
-//! A first node that restarts without its data, on the in-memory network.
+//! A first node that restarts without its data.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,9 +6,10 @@ use std::time::Duration;
 use macula::Node;
 use macula::coordination::{FencingToken, LockMode, LogOffset};
 use macula::testing::MemoryNetwork;
+use macula_testkit::{in_time, reserve_addr};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{addr_of, wait_for_members};
+use crate::support::{addr_of, loopback, wait_for_members};
 
 const ELECTION: &str = "matchmaking";
 
@@ -207,4 +208,26 @@ async fn group_of_a_first_node_that_was_cut_off_yields() {
     assert!(leads(leader) && !leads(&mesh.first));
     assert_eq!(election.get_leader().await.unwrap().unwrap().owner, leader.node_id());
     mesh.shut_down().await;
+}
+
+#[test]
+fn members_dial_a_killed_seed_before_they_declare_it_dead() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let seed = reserve_addr().to_string();
+    let process = runtime();
+    let (killed, member) = process.block_on(async {
+        let first = Node::builder().listen(&seed).on_this_runtime().start().await.unwrap();
+        let builder = loopback().seed(&seed).set("membership.suspect_timeout", "10m");
+        let member = builder.start().await.unwrap();
+        in_time("the member joins", member.arrived()).await;
+        (first, member)
+    });
+    // Without its runtime, the node cannot close its connections.
+    drop(process);
+    drop(killed);
+    runtime().block_on(async {
+        let first = Node::builder().listen(&seed).start().await.unwrap();
+        in_time("the member dials its seed", first.joined()).await.unwrap();
+        member.shutdown().await;
+    });
 }

@@ -16,7 +16,7 @@ use macula_proto::erase::boxed;
 use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
 use macula_pubsub::Scope;
 use macula_stream::JoinView;
-use macula_transport::{AddressBook, AnyTransport, PeerInfo, Target, Transport as _};
+use macula_transport::{AddressBook, AnyTransport, PeerInfo, Target, Transport as _, TransportError};
 use macula_trust::Ticket;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -416,6 +416,13 @@ impl Mesh for Layers {
     fn is_suspect(&self, id: NodeId) -> bool {
         let members = self.core.membership.members();
         members.iter().any(|member| member.id() == id && member.state == MemberState::Suspect)
+    }
+
+    async fn find_successor(&self, id: NodeId, addrs: &[SocketAddr]) -> Option<(NodeId, SocketAddr)> {
+        match self.core.transport.as_quic()?.probe(id, addrs).await {
+            Err(TransportError::WrongPeer { found, addr, .. }) => Some((found, addr)),
+            _ => None,
+        }
     }
 
     /// A node that restarts with an expired certificate can only connect to holders of the authority's key.
