@@ -41,6 +41,22 @@ const SUPERSEDED: [&str; 7] = [
     "field headers of variant ServeEvent::Call ",
 ];
 
+/// Methods whose `impl Trait` parameter has gained a marker type. They had no type parameter that a caller could name, and
+/// `macula/tests/released_calls.rs` checks that the marker is inferred.
+const MARKED: [&str; 11] = [
+    "CallRequest::payload",
+    "Election::campaign",
+    "Log::append",
+    "Log::append_many",
+    "Log::append_fenced",
+    "Register::set",
+    "Register::set_for",
+    "Values::set",
+    "Set::add",
+    "Set::add_all",
+    "Set::remove",
+];
+
 /// Compares each library. The error lists the breaking changes.
 pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     if output(cargo(root, &["semver-checks", "--version"])).is_err() {
@@ -68,6 +84,7 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
                 found = shadowing::newly_shadowed(&released, &read(&current)?);
             }
             found.extend(compare(root, &baseline, &current, fixed_structs)?);
+            found.retain(|found| !has_gained_marker(found));
             if release.commit == "fb0b506" {
                 found.retain(|found| !SUPERSEDED.iter().any(|change| found.contains(change)));
             }
@@ -79,6 +96,10 @@ pub(super) fn run(root: &Path, releases: &[&Release]) -> Result<(), String> {
     } else {
         Err(format!("released programs would break: {}", breaks.join("; ")))
     }
+}
+
+fn has_gained_marker(finding: &str) -> bool {
+    MARKED.iter().any(|method| finding.contains(&format!("::{method} takes 1 generic types instead of 0")))
 }
 
 /// Returns the names of the structs in the files of [`GROWING`] that do not implement `Default`.

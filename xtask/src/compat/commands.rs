@@ -42,8 +42,9 @@ const SCRIPT: &[&str] = &[
     "log captures",
     "log history readings",
     "log list",
-    "lock run pump -- true",
+    // `lock run` may return before the lock is released, so a later list would have a row only in some runs.
     "lock list",
+    "lock run pump -- true",
     "election list",
     "raft status",
     "raft members",
