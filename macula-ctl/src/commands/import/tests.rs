@@ -88,8 +88,8 @@ fn debian_default_serves_anonymous_clients_on_loopback() {
     assert_eq!(imported.value("anonymous"), Some("local"));
     assert_eq!(imported.value("users_file"), None);
     assert_eq!(imported.value("defer_retained_sync"), Some("true"));
-    imported.assert_note("DIR/mosquitto.conf:4: log_dest", "stderr");
-    assert_eq!(imported.notes.len(), 3);
+    imported.assert_note("DIR/mosquitto.conf:3: persistence", "not sessions");
+    assert_eq!(imported.notes.len(), 1, "the places of mosquitto's own files concern no client");
 }
 
 #[test]
