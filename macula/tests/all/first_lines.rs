@@ -89,6 +89,12 @@ async fn entries_and_requests_are_borrowed() -> Outcome {
     modes.remove(&bytes).await?;
     assert_eq!(modes.changes().next().await.unwrap().len(), 0);
 
+    // The marker of these conversions must not disturb the inference of element types.
+    lamp.set(vec![1]).await?;
+    lamp.set_for(&[2][..], TIMEOUT).await?;
+    modes.add_all([vec![], vec![3]].into_iter().skip(1)).await?;
+    node.state().mv("owners").await?.set(vec![4]).await?;
+
     let request = CallRequest::new("switch".parse()?);
     assert_eq!(request.clone().payload(&text).payload, request.payload(b"on").payload);
     Ok(())

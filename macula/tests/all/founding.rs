@@ -9,7 +9,7 @@ use macula::testing::MemoryNetwork;
 use macula_testkit::{in_time, reserve_addr};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{addr_of, loopback, wait_for_members};
+use crate::support::{addr_of, wait_for_members};
 
 const ELECTION: &str = "matchmaking";
 
@@ -211,23 +211,25 @@ async fn group_of_a_first_node_that_was_cut_off_yields() {
 }
 
 #[test]
-fn members_dial_a_killed_seed_before_they_declare_it_dead() {
+fn killed_first_node_is_replaced_before_it_is_declared_dead() {
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let seed = reserve_addr().to_string();
     let process = runtime();
-    let (killed, member) = process.block_on(async {
-        let first = Node::builder().listen(&seed).on_this_runtime().start().await.unwrap();
-        let builder = loopback().seed(&seed).set("membership.suspect_timeout", "10m");
-        let member = builder.start().await.unwrap();
+    let builder = || Node::builder().set("membership.suspect_timeout", "10m");
+    let (killed, member, before) = process.block_on(async {
+        let first = builder().listen(&seed).on_this_runtime().start().await.unwrap();
+        let member = builder().listen("127.0.0.1:0").seed(&seed).start().await.unwrap();
         in_time("the member joins", member.arrived()).await;
-        (first, member)
+        let before = next_token(&member).await;
+        (first, member, before)
     });
     // Without its runtime, the node cannot close its connections.
     drop(process);
     drop(killed);
     runtime().block_on(async {
-        let first = Node::builder().listen(&seed).start().await.unwrap();
+        let first = builder().listen(&seed).start().await.unwrap();
         in_time("the member dials its seed", first.joined()).await.unwrap();
+        assert!(next_token(&first).await > before);
         member.shutdown().await;
     });
 }

@@ -42,7 +42,7 @@ const SUPERSEDED: [&str; 7] = [
 ];
 
 /// Methods whose `impl Trait` parameter has gained a marker type. They had no type parameter that a caller could name, and
-/// `macula/tests/released_calls.rs` checks that the marker is inferred.
+/// the tests in `released_calls.rs` and `first_lines.rs` check that the marker is inferred.
 const MARKED: [&str; 11] = [
     "CallRequest::payload",
     "Election::campaign",

@@ -296,9 +296,31 @@ struct GroupPeers {
     mesh_files: Option<MeshFiles>,
 }
 
+impl GroupPeers {
+    /// Returns the members that are earlier runs of this node, which the mesh has yet to declare dead.
+    fn earlier_runs(&self) -> Vec<NodeId> {
+        if !self.may_have_forgotten {
+            return Vec::new();
+        }
+        let me = self.view.transport.local();
+        let members = self.view.membership.members();
+        let at_this_address =
+            members.iter().filter(|member| member.contact.addrs.iter().any(|addr| me.addrs.contains(addr)));
+        // Private nodes in different sites can have the same address.
+        let is_earlier_run = |id: &NodeId| {
+            *id != me.id
+                && !self.sites.is_eligible(id)
+                && !Liveness::is_private(&*self.view, id)
+                && !self.view.transport.is_connected(id)
+        };
+        at_this_address.map(Member::id).filter(is_earlier_run).collect()
+    }
+}
+
 impl Liveness for GroupPeers {
     fn is_gone(&self, id: &NodeId) -> bool {
         self.view.is_gone(id)
+            || self.may_have_forgotten && !self.sites.is_eligible(id) && self.earlier_runs().contains(id)
     }
 
     fn has_left(&self, id: &NodeId) -> bool {
@@ -316,7 +338,10 @@ impl Liveness for GroupPeers {
 
 impl Peers for GroupPeers {
     fn others(&self, realm: &Realm) -> Vec<NodeId> {
-        self.view.others(realm)
+        let earlier_runs = self.earlier_runs();
+        let mut others = self.view.others(realm);
+        others.retain(|id| !earlier_runs.contains(id));
+        others
     }
 
     fn networks(&self) -> BTreeMap<NodeId, NetworkInfo> {
