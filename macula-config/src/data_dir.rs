@@ -18,7 +18,7 @@
 //!  ├── sites.json             the names of enrolled nodes, and when they were last seen
 //!  ├── scope.json             the nodes of the scope, and the rules that its retained values follow
 //!  ├── mesh/                  the node's certificate in a closed mesh (docs/reference/mesh.md)
-//!  ├── mesh.former/           that directory as it was before `fleet join`
+//!  ├── mesh.former/           that directory and the Raft groups, as they were before `fleet join`
 //!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
 //!  ├── fleet.json             the applied fleet file, at a server
 //!  ├── fleet-sites.json       the version of it that each site last had

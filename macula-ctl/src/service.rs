@@ -14,6 +14,9 @@ use crate::error::{CliError, Kind};
 /// The service's configuration file.
 pub(crate) const CONFIG_FILE: &str = "/etc/macula/macula.toml";
 
+/// The service's admin socket.
+pub(crate) const SOCKET: &str = "/run/macula/node.sock";
+
 const UNIT_FILE: &str = "/usr/lib/systemd/system/macula.service";
 
 /// A directory that exists while systemd manages the machine.

@@ -2,6 +2,8 @@
 
 use std::{fs, io};
 
+use macula_transport::file::create_adopted;
+
 use super::DataDir;
 
 /// The entries that a node creates, apart from its key, its users and the record of their origin.
@@ -27,30 +29,47 @@ impl DataDir {
         self.remove("node.key")
     }
 
-    /// Takes the node out of its mesh, so that it can enrol in another one. It keeps its key and its data. The directory
-    /// `mesh`, which may have the key of an authority, becomes `mesh.former`.
+    /// Takes the node out of its mesh, so that it can enrol in another one. It keeps its key, messages and shared state.
+    /// The directory `mesh`, which may have the key of an authority, becomes `mesh.former`. The files of the mesh's Raft
+    /// groups move there too, because a realm cannot have two groups.
     ///
     /// # Errors
-    /// Fails if an entry cannot be deleted, or if the node has a certificate and `mesh.former` is not empty.
+    /// Fails if an entry cannot be deleted or moved, or if both `mesh` and `mesh.former` have content.
     pub fn leave_mesh(&self) -> io::Result<()> {
         self.remove(MESH_NAMES)?;
         let mesh = self.path().join("mesh");
-        if mesh.exists() { fs::rename(&mesh, mesh.with_extension("former")) } else { Ok(()) }
+        let former = self.path().join("mesh.former");
+        if mesh.exists() {
+            fs::rename(&mesh, &former)?;
+        }
+        for entry in self.entries("groups.backed-up groups.redb")? {
+            create_adopted(&former)?;
+            fs::rename(entry.path(), former.join(entry.file_name()))?;
+        }
+        Ok(())
     }
 
-    /// Deletes the entries with these space-separated `names`, and their companions.
     fn remove(&self, names: &str) -> io::Result<()> {
+        for entry in self.entries(names)? {
+            match entry.file_type()?.is_dir() {
+                true => fs::remove_dir_all(entry.path())?,
+                false => fs::remove_file(entry.path())?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the entries with these space-separated `names`, and their companions.
+    fn entries(&self, names: &str) -> io::Result<Vec<fs::DirEntry>> {
+        let mut entries = Vec::new();
         for entry in fs::read_dir(self.path())? {
             let entry = entry?;
             let found = entry.file_name().to_string_lossy().into_owned();
             let mut endings = names.split(' ').filter_map(|name| found.strip_prefix(name));
             if endings.any(|ending| ending.is_empty() || COMPANIONS.iter().any(|it| ending.starts_with(it))) {
-                match entry.file_type()?.is_dir() {
-                    true => fs::remove_dir_all(entry.path())?,
-                    false => fs::remove_file(entry.path())?,
-                }
+                entries.push(entry);
             }
         }
-        Ok(())
+        Ok(entries)
     }
 }

@@ -358,6 +358,7 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     let home = start();
     user.json(&["--node", "home", "mesh", "create", "home"]);
     assert_eq!(user.ctl_with(&["--node", "home", "user", "add", "anna"], b"secret\n").code(), 0);
+    user.json(&["--node", "home", "log", "append", "own", "entry"]);
     anna().0.retain("meter/a", "exported");
     anna().0.retain("door/code", "private");
     let join = "join site.toml --config macula.toml";
@@ -379,6 +380,8 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     assert_eq!(lamp.receive().1, "private");
     assert!(sensor(&user, "home", "old").is_some());
     assert!(!user.ctl(&["events", "--level", "warn"]).stdout().contains("may not"));
+    assert!(user.home().join("own/mesh.former/groups.redb").exists());
+    assert!(!user.ctl(&["--node", "home", "health"]).stdout().contains("two groups"));
     assert!(fleet(&user, join).1.contains("is a site already"));
 }
 

@@ -9,7 +9,7 @@ from bare.roots import Roots, run_inside
 SUITE = "bookworm"
 
 # The machines have no mirror, so the pages can install only these packages and mosquitto.
-# All machines share root's SSH key, and the two settings at the end answer the prompts of apt and ssh.
+# All machines share root's SSH key, and the last line answers the prompts of apt.
 SETUP = """
 apt-get update
 apt-get install --yes --no-install-recommends openssh-server rsync python3 mosquitto-clients
@@ -24,7 +24,6 @@ chown -R pi: /home/pi
 truncate --size 0 /etc/machine-id /etc/resolv.conf
 rm -f /var/lib/dbus/machine-id
 echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/90unattended
-echo 'StrictHostKeyChecking accept-new' > /etc/ssh/ssh_config.d/unattended.conf
 """
 
 

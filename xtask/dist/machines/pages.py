@@ -15,7 +15,7 @@ DOCS = ROOT / "docs"
 FOLDERS = {"toml": "/root", "sh": "/etc/macula", "ini": "/etc/systemd/system"}
 
 # Commands that only look, and that a reader repeats until the page's output appears. All others run once.
-LOOKS = re.compile(r"\b(sites$|retained |history |health|mosquitto_sub |journalctl )")
+LOOKS = re.compile(r" (sites$|retained |history |health)|^(mosquitto_sub|journalctl) ")
 
 # The answers to a command's questions, by the option that causes them.
 ANSWERS = {"--user anna": "secret"}

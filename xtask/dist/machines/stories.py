@@ -74,6 +74,7 @@ def brokers(world: World) -> None:
         mv /var/lib/macula/node/users /etc/macula; sed -i 's|/var/lib/macula/node/users|users|' /etc/macula/macula.toml
         systemctl disable --now mosquitto; systemctl start macula""")
     cabin.shell(f"mosquitto_sub {ANNA} -c -i valve -t valve -E && mosquitto_pub {ANNA} -t valve -m open")
+    cabin.shell("macula_ctl lock run valve -- true")
     # The site gets its settings while mosquitto has the port.
     follow(world, "how-to/bring-in-a-broker.md", {"home# systemctl": lambda: wait_until_current(world, "home")})
     check(cabin, f"mosquitto_sub {ANNA} -c -i valve -t valve -C 1 -W 10", "open")
@@ -103,7 +104,7 @@ def brokers(world: World) -> None:
 
     # A board that is first started without its network and under the image's host name.
     shed = world.add("raspberrypi")
-    shed.shell(site_commands().removesuffix("systemctl restart macula"))
+    shed.shell(site_commands().removesuffix(" && systemctl restart macula"))
     shed.disconnect()
     shed.reboot()
     shed.shell("hostnamectl set-hostname shed")

@@ -85,6 +85,8 @@ class Machine:
         run("mount", "--types", "overlay", "overlay", "--options", layers, self.root)
         self.resources.callback(run, "umount", self.root)
         self.write("/etc/hostname", f"{self.name}\n")
+        # All machines have the same host key, which a reader would accept at the first login.
+        self.write("/etc/ssh/ssh_known_hosts", "* " + self.read("/etc/ssh/ssh_host_ed25519_key.pub"))
         shutil.copy(self.world.package, self.root / "root")
 
         router = f"{self.id}-router"

@@ -9,9 +9,11 @@ use std::path::{Path, PathBuf};
 use macula::config::fleet::portable_line;
 use macula::config::{Anonymous, Config, Entry, Origin, RawConfig, Value, saved};
 use macula::data_dir::{BaseDirs, DataDir, file};
+use macula_console::api::Log;
 use serde_json::json;
 
 use crate::cli::{FleetJoin, Global, ImportMosquitto};
+use crate::client::Client;
 use crate::commands::import;
 use crate::commands::start::misconfigured;
 use crate::error::{CliError, Kind};
@@ -62,6 +64,10 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
     board.check_role()?;
     let import = args.mosquitto.as_deref().map(|file| import_args(args, file, &board)).transpose()?;
     let mut losses = board.losses(&site);
+    let is_service = service::uses(&args.config);
+    if is_service && has_logs().await {
+        losses.push("its logs are set aside, because a fleet keeps logs and the history at its servers");
+    }
     if let Some(extras) = import.as_ref().map(import::preview).transpose()? {
         losses.extend(extras.has_rules.then_some(RULES_LOST));
         losses.extend(extras.has_bridges.then_some(BRIDGES_LOST));
@@ -73,7 +79,6 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
         return Err(CliError::Local { kind: Kind::InUse, message, hint: Some(hint.into()) });
     }
 
-    let is_service = service::uses(&args.config);
     if is_service {
         service::control("stop")?;
     }
@@ -83,6 +88,10 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
     started?;
 
     let mut lines = vec![format!("wrote {}", args.config.display())];
+    if board.has("mesh.former") {
+        let former = board.data_dir.join("mesh.former");
+        lines.push(format!("any logs and keys of the board's own mesh remain in {}", former.display()));
+    }
     lines.extend(losses.iter().map(|loss| format!("warning: {loss}")));
     if !overridden.is_empty() {
         lines.push(
@@ -101,6 +110,12 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
     let document =
         json!({ "config": args.config.display().to_string(), "warnings": losses, "overridden": overridden });
     output::done(&document, &lines.join("\n"))
+}
+
+/// Returns whether the service is running, and has a log.
+async fn has_logs() -> bool {
+    let logs = Client::new(service::SOCKET.into()).get::<Vec<Log>>("/v1/logs").await;
+    logs.is_ok_and(|logs| !logs.is_empty())
 }
 
 fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMosquitto, CliError> {
