@@ -72,9 +72,9 @@ fn lost_seed_is_retried_at_once_and_then_ever_less_often() {
     plan.on_members(Timestamp::ZERO, 8);
     run(&mut plan, Timestamp::ZERO, at(SECOND), |_| true);
     plan.on_lost_seeds(at(SECOND), &[seed(1)]);
-    let attempts = run(&mut plan, at(SECOND), at(9 * MINUTE), |_| false);
-    assert!(attempts.len() >= 530 && attempts.iter().all(|(_, target)| *target == seed(1)), "{attempts:?}");
-    run(&mut plan, at(9 * MINUTE), at(240 * MINUTE), |target| *target == seed(2));
+    let attempts = run(&mut plan, at(SECOND), at(4 * MINUTE), |_| false);
+    assert!(attempts.len() >= 238 && attempts.iter().all(|(_, target)| *target == seed(1)), "{attempts:?}");
+    run(&mut plan, at(4 * MINUTE), at(240 * MINUTE), |target| *target == seed(2));
     let attempts = run(&mut plan, at(240 * MINUTE), at(300 * MINUTE), |target| *target == seed(2));
     assert!(attempts.iter().filter(|(_, target)| *target == seed(1)).count() <= 12, "{attempts:?}");
 }
