@@ -16,11 +16,11 @@ apt-get install --yes --no-install-recommends openssh-server rsync python3 mosqu
 apt-get install --yes --no-install-recommends --download-only mosquitto
 useradd --create-home --shell /bin/bash --password '*' pi
 echo 'pi ALL=NOPASSWD: ALL' > /etc/sudoers.d/pi
-mkdir -p /root/.ssh /home/pi/.ssh
-ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519
-cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
-cp /root/.ssh/id_ed25519.pub /home/pi/.ssh/authorized_keys
-chown -R pi: /home/pi
+mkdir -p ~root/.ssh ~pi/.ssh
+ssh-keygen -q -t ed25519 -N '' -f ~root/.ssh/id_ed25519
+cp ~root/.ssh/id_ed25519.pub ~root/.ssh/authorized_keys
+cp ~root/.ssh/id_ed25519.pub ~pi/.ssh/authorized_keys
+chown -R pi: ~pi
 truncate --size 0 /etc/machine-id /etc/resolv.conf
 rm -f /var/lib/dbus/machine-id
 echo 'APT::Get::Assume-Yes "true"; APT::Install-Recommends "false";' > /etc/apt/apt.conf.d/90unattended

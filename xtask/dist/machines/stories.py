@@ -49,7 +49,7 @@ def fleet(world: World) -> None:
     follow(world, "how-to/connect-an-application.md")
     server.shell("mkdir firmware; head --bytes 300K /dev/urandom > firmware/image")
     follow(world, "how-to/send-firmware.md")
-    check(world["shop"], "ls /home/pi/firmware", "image")
+    check(world["shop"], "ls ~pi/firmware", "image")
     follow(world, "how-to/get-an-alert.md")
     server.reboot()
     wait_for(server, "journalctl --boot --unit macula-alert", "… shop is healthy")
@@ -108,7 +108,7 @@ def brokers(world: World) -> None:
     shed.disconnect()
     shed.reboot()
     shed.shell("hostnamectl set-hostname shed")
-    wait_for(shed, "macula_ctl health", "scope … `sites/shed`")
+    wait_for(shed, "macula_ctl health", "scope … `shed` …")
     shed.connect()
     wait_until_current(world, "shed")
 
