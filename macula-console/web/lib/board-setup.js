@@ -20,6 +20,9 @@ const INHERITED_KEYS = ['fleet.report', 'node.realms', 'scope.prefix', 'security
 /** The settings of a site whose server has no fleet file. */
 const STARTER_SETTINGS = { 'gateway.mqtt': '"0.0.0.0:1883"', 'scope.export': '["#"]' };
 
+/** A key that release 0.4.0 lacks. Its line gets a marker, which makes it a comment for that release. */
+const PARTIAL_START = 'supervision.partial_start';
+
 /** Creates a ticket for one board with the scope `name`. @param {string} name @returns {Promise<Setup>} */
 export async function prepareBoard(name) {
   const [assigned, config] = await Promise.all([get(`/v1/fleet/sites/${encodeURIComponent(name)}`), get('/v1/config')]);
@@ -30,6 +33,7 @@ export async function prepareBoard(name) {
   for (const { key, value, source } of config) {
     if (INHERITED_KEYS.includes(key) && source !== 'default') settings[key] ??= JSON.stringify(value);
   }
+  settings[PARTIAL_START] ??= 'true';
   const fixed = { 'bootstrap.enrol_in_background': true, 'bootstrap.ticket': ticket.ticket, 'node.name': name, 'scope.enabled': true, 'scope.name': name };
   for (const [key, value] of Object.entries(fixed)) settings[key] = JSON.stringify(value);
   return { name, settings, ticket, hasFleetFile };
@@ -38,7 +42,8 @@ export async function prepareBoard(name) {
 /** @param {Setup} setup @param {boolean} isPackage */
 function script({ name, settings }, isPackage) {
   const all = isPackage ? { ...settings, 'node.data_dir': '"/var/lib/macula/node"' } : settings;
-  const lines = Object.entries(all).filter(([, value]) => value).map(([key, value]) => `${key} = ${value}`).sort();
+  const lines = Object.entries(all).filter(([, value]) => value).sort()
+    .map(([key, value]) => `${key === PARTIAL_START ? '#!0.5.0 ' : ''}${key} = ${value}`);
   const file = `./${name}.toml`;
   const first = isPackage ? "sudo install -b -m 640 -g macula /dev/stdin /etc/macula/macula.toml <<'EOF' &&" : `(umask 077; cat > ${shell(file)}) <<'EOF' &&`;
   const last = isPackage ? 'sudo systemctl restart macula' : shell('macula_ctl', 'start', '--name', name, '--config', file);
@@ -68,7 +73,7 @@ export function setupSteps(setup, signal, formerId) {
   return [
     arrival,
     field('Installation on the board', kind),
-    h('p', {}, `Run this on the board. Its ticket admits one board within ${TICKET_DAYS} days, and is shown only once. Treat it like a password.`),
+    h('p', {}, `Install Macula on the board, and run this there. Its ticket admits one board within ${TICKET_DAYS} days, and is shown only once. Treat it like a password.`),
     box,
     !hasFleetFile && h('p', { class: 'about' }, 'This server has no fleet file, so the site exports all its topics. Shorten ', h('code', {}, 'scope.export'), ' on a metered link.'),
     ticket.private && !ticket.hosts?.length && finding({ tone: 'warning', text: `The board must be able to reach ${ticket.addrs.join(' or ')}.`,
