@@ -30,7 +30,6 @@ use crate::supervisor::TaskStatus;
 use crate::trace::{Trace, TraceOptions, TracedNode};
 use crate::{Answer, Node, NodeId, Realm};
 
-#[doc(hidden)]
 impl Node {
     #[deprecated(since = "0.2.0", note = "moved to `operator`")]
     #[doc(hidden)]
@@ -413,7 +412,6 @@ impl Node {
 }
 
 #[cfg(feature = "coordination")]
-#[doc(hidden)]
 impl Node {
     #[deprecated(since = "0.2.0", note = "moved to `operator`")]
     #[doc(hidden)]
