@@ -57,7 +57,7 @@ pub use deprecated::*;
 pub use discovery::{Check, CheckResult, Seed};
 pub use durable::{
     Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
-    DurablePull, Loss, Outbox, SessionBacklog, WhenFull,
+    DurablePull, Loss, Outbox, OutboxReport, SessionBacklog, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
 pub(crate) use fleet::{Assignment, AssignmentStatus, SiteSettings};

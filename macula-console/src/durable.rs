@@ -139,7 +139,7 @@ pub(crate) fn describe_undelivered(node: &Node) -> Option<(u64, String)> {
     Some((total, node.operator().with_names(&text)))
 }
 
-pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
+pub(crate) async fn outbox(request: Request) -> Document<api::OutboxReport> {
     let node = &request.node;
     let is_outgoing =
         |it: &api::Backlog| !it.local || (it.name.starts_with(UNROUTED_QUEUE) && it.messages > 0);
@@ -151,12 +151,12 @@ pub(crate) async fn outbox(request: Request) -> Document<api::Outbox> {
         messages: it.queued,
         bytes: it.queued_bytes,
     };
-    json(api::Outbox {
-        sessions: clients.into_iter().map(session).collect(),
+    let outbox = api::Outbox {
         persistent: node.operator().is_outbox_persistent(),
         disk_error: node.operator().outbox_error(),
         backlogs: backlogs(node).into_iter().filter(is_outgoing).collect(),
-    })
+    };
+    json(api::OutboxReport { outbox, sessions: clients.into_iter().map(session).collect() })
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -96,7 +96,7 @@ pub enum BacklogState {
     Expired,
 }
 
-/// Response to `GET /v1/outbox`.
+/// The messages that a node stores for other nodes.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Outbox {
     /// Whether the outbox survives a restart, which requires a data directory.
@@ -105,6 +105,16 @@ pub struct Outbox {
     pub disk_error: Option<String>,
     /// The backlog of each durable subscription on another node.
     pub backlogs: Vec<Backlog>,
+}
+
+/// Response to `GET /v1/outbox`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Outbox")]
+#[non_exhaustive]
+pub struct OutboxReport {
+    /// The messages for other nodes.
+    #[serde(flatten)]
+    pub outbox: Outbox,
     /// The sessions in which messages wait for a disconnected client of this node's gateway.
     #[serde(default)]
     pub sessions: Vec<SessionBacklog>,

@@ -9,7 +9,7 @@ use macula::pubsub::spelling::{Spelling, canonical};
 use macula_console::api::latest::DurableBatch;
 use macula_console::api::{
     Backlog, BacklogDiscarded, BacklogState, DurableAssignment, DurableDeleted, DurableMove, DurableMoved,
-    DurablePull, ErrorCode, Loss, Outbox, Pull, SessionBacklog, WhenFull,
+    DurablePull, ErrorCode, Loss, Outbox, OutboxReport, Pull, SessionBacklog, WhenFull,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -182,18 +182,19 @@ pub(crate) async fn outbox(client: &Client, args: OutboxArgs) -> Result<(), CliE
     output::done(&discarded, &format!("{} discarded", count(discarded.messages, "message")))
 }
 
-fn print_outbox(outbox: &Outbox) -> Result<(), CliError> {
+fn print_outbox(report: &OutboxReport) -> Result<(), CliError> {
+    let outbox = &report.outbox;
     match output::format() {
-        Format::Json => output::one(outbox, String::new)?,
+        Format::Json => output::one(report, String::new)?,
         Format::Table | Format::Ndjson => {
             output::rows(&outbox.backlogs.iter().map(OutboxRow).collect::<Vec<_>>())?;
         }
     }
-    if !outbox.sessions.is_empty() {
-        let messages = count(outbox.sessions.iter().map(|session| session.messages).sum::<u64>(), "message");
+    if !report.sessions.is_empty() {
+        let messages = count(report.sessions.iter().map(|session| session.messages).sum::<u64>(), "message");
         output::say(&format!("note: this node also holds {messages} for disconnected clients"));
         if output::format() == Format::Table {
-            output::rows(&outbox.sessions)?;
+            output::rows(&report.sessions)?;
         }
     }
     if !outbox.persistent {
