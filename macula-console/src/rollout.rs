@@ -245,8 +245,8 @@ impl Rollout {
             let Some(new) = mesh.boards_named(&name).into_iter().find(is_successor) else { continue };
             // A board that is still running keeps its sessions and its commands until it is retired.
             let is_absent = node.members().iter().all(|member| member.id() != old);
-            if has_sessions(old) && is_absent && !assigned.contains(&new) {
-                // The messages in its sessions are older than those in its backlog.
+            if has_sessions(old) && is_absent {
+                // The messages in its sessions are older than those in its backlog. It has further ones if it has returned.
                 if let Some(gateway) = operator.gateway()
                     && let Err(error) =
                         gateway.hand_over_board(old, HandoverStep::Deliver { successor: new }).await
@@ -254,8 +254,10 @@ impl Rollout {
                     tracing::info!(%name, %error, "could not give a new board the old one's sessions; retrying");
                     continue;
                 }
-                let assigning = operator.assign_durable(node.realm(), old, GATEWAY_SUBSCRIPTION, new);
-                assigned.extend(assigning.await.ok().map(|()| new));
+                if !assigned.contains(&new) {
+                    let assigning = operator.assign_durable(node.realm(), old, GATEWAY_SUBSCRIPTION, new);
+                    assigned.extend(assigning.await.ok().map(|()| new));
+                }
             }
             // Until a device has subscribed at the new board, only the old one's subscription collects commands.
             if has_sessions(old) && !has_sessions(new)

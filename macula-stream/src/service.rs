@@ -62,7 +62,7 @@ pub struct Environment {
 
 macula_proto::opaque_debug!(Environment);
 
-type PredecessorLookup = Box<dyn Fn(&NodeId) -> Option<NodeId> + Send + Sync>;
+type ReplacementLookup = Box<dyn Fn(&NodeId) -> Option<(NodeId, NodeId)> + Send + Sync>;
 
 /// Transport-independent state of the service.
 pub(crate) struct Shared {
@@ -112,9 +112,9 @@ pub(crate) struct Shared {
     pub(crate) assignment_awaited_since: OnceLock<Instant>,
     /// The time until which the proxy [takes no messages](Durable::pause_proxy) from other nodes.
     pub(crate) proxy_paused_until: Mutex<Option<Instant>>,
-    /// See [`Durable::set_predecessors`].
-    pub(crate) predecessor_of: OnceLock<PredecessorLookup>,
-    /// The time for which each new board's messages have been [held back](Self::holds_back).
+    /// See [`Durable::set_replacements`].
+    pub(crate) replacement_of: OnceLock<ReplacementLookup>,
+    /// The time for which each board's messages have been [held back](Self::holds_back).
     pub(crate) held_back: Mutex<Vec<(NodeId, Duration)>>,
     /// The patterns of the proxy's own clients, if the node has a scope.
     pub(crate) client_patterns: Mutex<Vec<Pattern>>,
@@ -180,7 +180,7 @@ impl<T: Transport> Durable<T> {
             collection_secs: AtomicU64::new(0),
             assignment_awaited_since: OnceLock::new(),
             proxy_paused_until: Mutex::default(),
-            predecessor_of: OnceLock::new(),
+            replacement_of: OnceLock::new(),
             held_back: Mutex::default(),
             client_patterns: Mutex::default(),
             peer_connected: Notify::new(),
@@ -367,10 +367,15 @@ impl<T: Transport> Durable<T> {
         self.shared.is_replacement(realm)
     }
 
-    /// Sets the function that returns the board which a node is about to replace. The messages for that node's proxy then
-    /// wait until it has adopted the old board's backlog, or for five minutes. Only the first call has an effect.
-    pub fn set_predecessors(&self, lookup: impl Fn(&NodeId) -> Option<NodeId> + Send + Sync + 'static) {
-        let _ = self.shared.predecessor_of.set(Box::new(lookup));
+    /// Sets the function that returns the old and the new board of the replacement in which a node takes part.
+    ///
+    /// The messages for the new board's proxy then wait until this node has assigned it the old board's backlog, and it has
+    /// adopted that, or for five minutes. Only the first call has an effect.
+    pub fn set_replacements(
+        &self,
+        lookup: impl Fn(&NodeId) -> Option<(NodeId, NodeId)> + Send + Sync + 'static,
+    ) {
+        let _ = self.shared.replacement_of.set(Box::new(lookup));
     }
 
     /// Makes other nodes keep their further messages for this node's proxy for `duration`.

@@ -21,7 +21,7 @@ use crate::unclaimed;
 /// further gateway of its scope.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time for which a publisher holds back the messages for a new board that it can reach.
+/// Maximum time for which a publisher holds back the messages for a board that it can reach.
 const HOLD_TIMEOUT: Duration = Duration::from_mins(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -74,8 +74,7 @@ impl Shared {
         self.proxy_paused_until.lock().filter(|until| Instant::now() < *until)
     }
 
-    /// Returns whether the forwarder of a new board's proxy must wait for `delay`, because the board has yet to adopt its
-    /// predecessor's backlog.
+    /// Returns whether the forwarder of a board's proxy must wait for `delay`, because the board takes part in a replacement.
     pub(crate) fn holds_back(&self, reader: ReaderId, delay: Duration) -> bool {
         let is_proxy = |it: &Destination| it.definition.is_proxy() && !it.is_closed && !it.is_inherited();
         let owner = self
@@ -85,15 +84,7 @@ impl Shared {
             .filter(|it| is_proxy(&it.destination))
             .and_then(|it| it.destination.remote_owner());
         let Some(board) = owner else { return false };
-        let mut predecessors = Vec::from_iter(self.predecessor_of.get().and_then(|lookup| lookup(&board)));
-        let table = self.table.lock();
-        let orders_of = |node: &NodeId| table.get(node).into_iter().flat_map(|it| &it.list.orders);
-        let assigned = orders_of(&self.me)
-            .filter(|it| it.action() == DurableAction::Assign && it.successor == node_key(board.as_bytes()));
-        let assigned = assigned.filter_map(|it| Some(table.by_key(it.owner)?.owner));
-        predecessors.extend(assigned.filter(|old| !self.liveness.is_present(old)));
-        predecessors.retain(|old| orders_of(&board).all(|it| it.owner != node_key(old.as_bytes())));
-        drop(table);
+        let predecessors = self.boards_in_handover(board);
         let is_awaited = |it: &Destination| {
             is_proxy(it) && it.remote_owner().is_some_and(|old| predecessors.contains(&old))
         };
@@ -106,6 +97,34 @@ impl Shared {
             held_back.push((board, waited + delay));
         }
         must_wait && waited < HOLD_TIMEOUT
+    }
+
+    /// Returns the old boards whose handover to or from `board` is unfinished.
+    ///
+    /// A server assigns the backlog after it has delivered the old board's sessions, which have the older messages. The new
+    /// board therefore waits for both the assignment and its adoption. An old board that returns between the two waits as
+    /// well, or it would take messages that the new one has yet to inherit.
+    fn boards_in_handover(&self, board: NodeId) -> Vec<NodeId> {
+        let marked = self.replacement_of.get().and_then(|lookup| lookup(&board));
+        let table = self.table.lock();
+        let key = |node: &NodeId| node_key(node.as_bytes());
+        let orders_of = |node: &NodeId| table.get(node).into_iter().flat_map(|it| &it.list.orders);
+        let assigned_to = |new: &NodeId| {
+            let new = key(new);
+            orders_of(&self.me).filter(move |it| it.action() == DurableAction::Assign && it.successor == new)
+        };
+        let has_adopted = |new: &NodeId, old: &NodeId| orders_of(new).any(|it| it.owner == key(old));
+        let mut boards: Vec<NodeId> =
+            assigned_to(&board).filter_map(|it| Some(table.by_key(it.owner)?.owner)).collect();
+        boards.retain(|old| !self.liveness.is_present(old) && !has_adopted(&board, old));
+        if let Some((old, new)) = marked {
+            let must_wait = match assigned_to(&new).any(|it| it.owner == key(&old)) {
+                true => !has_adopted(&new, &old),
+                false => board == new,
+            };
+            boards.extend(must_wait.then_some(old));
+        }
+        boards
     }
 
     /// Returns whether the scope has an absent proxy that this node has neither met nor succeeded.

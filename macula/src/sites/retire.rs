@@ -142,11 +142,13 @@ impl Operator<'_> {
 /// Keeps this node's messages for a new board behind those for the one that it replaces.
 pub(super) fn order_replacements(node: &Node) {
     let weak = node.downgrade();
-    node.inner.core.durable.set_predecessors(move |board| {
+    node.inner.core.durable.set_replacements(move |board| {
         let node = weak.upgrade()?;
         let mesh = node.operator().mesh();
-        let mut marked = mesh.replaced_boards().into_iter();
-        marked.find(|(old, name)| old != board && mesh.boards_named(name).contains(board)).map(|(old, _)| old)
+        mesh.replaced_boards().into_iter().find_map(|(old, name)| {
+            let mut others = mesh.boards_named(&name).into_iter().filter(|new| *new != old);
+            others.find(|new| old == *board || new == board).map(|new| (old, new))
+        })
     });
 }
 

@@ -237,8 +237,11 @@ impl Observer {
                 ));
                 world.count(&format!("sites that became {:?}", site.state), 1);
             }
-            self.established.extend((site.state == SettingsState::Current).then_some(site.id));
             if let Some(board) = world.boards().iter().find(|board| board.id() == Some(site.id)) {
+                // The settings of a clone say nothing about those of its original.
+                if site.state == SettingsState::Current && !board.is_impersonated.get() {
+                    self.established.insert(site.id);
+                }
                 check_site(world, revision, &site, board);
             }
         }

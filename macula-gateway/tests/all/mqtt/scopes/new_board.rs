@@ -190,6 +190,48 @@ async fn a_board_that_keeps_running_hands_over_its_sessions_at_its_retirement() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_old_board_that_returns_takes_no_command_from_an_absent_new_one() {
+    let (world, server) = World::start().await;
+    let old_lan = world.lan(1);
+    let old = failed_board(&world, &server, &old_lan).await;
+    mark(&server, old).await;
+    let new_lan = world.lan(2);
+    let new = new_board(&world, &server, &new_lan).await;
+    sleep(10 * SECOND).await;
+    set_uplink(&new_lan, false).await;
+    let operator = server.node().operator();
+    let new_id = new.node().node_id();
+    operator.assign_durable(server.node().realm(), old, GATEWAY_SUBSCRIPTION, new_id).await.unwrap();
+
+    let returned = settled(board(&world, &old_lan, "old")).await;
+    send_commands(&server, 1..2).await;
+    sleep(10 * SECOND).await;
+    stop(returned, &old_lan).await;
+    send_commands(&server, 2..3).await;
+    let mut valve = subscriber(&new, persistent("valve"), "valve/set").await;
+    set_uplink(&new_lan, true).await;
+    assert_eq!(received(&mut valve).await, commands(0..3));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_session_that_moves_by_itself_does_not_end_the_wait_for_the_handover() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    let new = new_board(&world, &server, &lan).await;
+    sleep(30 * SECOND).await;
+    stop(old, &lan).await;
+    sleep(30 * SECOND).await;
+    send_commands(&server, 2..3).await;
+    let mut valve = persistent("valve").to(&new).await;
+    assert_eq!(received(&mut valve).await, commands(0..2));
+    replace(&server, id, &new).await;
+    assert_eq!(received(&mut valve).await, commands(2..3));
+}
+
+#[tokio::test(start_paused = true)]
 async fn commands_on_a_board_that_has_stopped_before_it_was_marked_are_counted() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
