@@ -10,6 +10,7 @@ use std::time::Duration;
 pub use macula_discovery::{Anchor, CutOff};
 use macula_membership::{Member, Membership as _};
 use macula_proto::NodeId;
+use macula_proto::erase::boxed;
 use macula_proto::sort::CollectTree as _;
 pub use macula_proto::{IdPrefix, NetworkInfo, Reachability};
 pub use macula_transport::{IndirectReason, NetworkStatus, PathKind, PeerPath, is_global, source_for};
@@ -60,10 +61,27 @@ impl Operator<'_> {
     /// Subscribes to the source addresses of this machine's default routes, so that other connections can follow a
     /// change as the mesh does. The receiver is also notified when another of this node's addresses changes.
     ///
-    /// With a custom transport, the channel is closed.
+    /// The channel closes when the node stops. With a custom transport, it is closed from the start.
     pub fn watch_routes(self) -> watch::Receiver<Vec<IpAddr>> {
-        let transport = self.node.inner.core.transport.as_quic();
-        transport.map_or_else(|| watch::channel(Vec::new()).1, QuicTransport::watch_routes)
+        let Some(transport) = self.node.inner.core.transport.as_quic() else {
+            return watch::channel(Vec::new()).1;
+        };
+        // The transport's channel stays open for as long as a handle to the node exists.
+        let mut routes = transport.watch_routes();
+        let (sender, receiver) = watch::channel(routes.borrow_and_update().clone());
+        let forwarding = async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    Ok(()) = routes.changed() => {
+                        sender.send_replace(routes.borrow_and_update().clone());
+                    }
+                }
+            }
+        };
+        self.node.inner.runtime.spawn(boxed(self.node.closed().run_until_cancelled_owned(forwarding)));
+        receiver
     }
 
     /// Returns the current outage if this node reaches none of the members that connect its site to the rest of the

@@ -87,6 +87,8 @@ async fn weak_handles(node: &Node) -> Table {
     row!(table, "member events as a stream", events.count().map(|_| true).await);
     let events = node.operator().events();
     row!(table, "node events", events.count().await > 0);
+    let mut routes = node.operator().watch_routes();
+    row!(table, "routes", routes.wait_for(|_| false).await.is_err());
 
     let election = node.election("matchmaking").unwrap();
     election.campaign("here").await.unwrap();
