@@ -390,9 +390,15 @@ impl House {
         }
     }
 
+    /// Begins an outage, and waits until the bridge has noticed it. A message would otherwise be in flight, and not queued.
+    async fn cut_off(&self) {
+        self.broker.set_down(true);
+        self.within(1, "the bridge to be down", || self.info().trouble.is_some()).await;
+    }
+
     /// Queues numbered readings during an outage, and returns them.
     async fn queue(&self, count: usize, qos: u8) -> Vec<String> {
-        self.broker.set_down(true);
+        self.cut_off().await;
         for number in 0..count {
             self.publish("t", &number.to_string(), qos, false).await;
         }
@@ -541,7 +547,7 @@ async fn one_refused_message_is_dropped_and_the_others_follow() {
                 House::start(Quirks { reaction, ..Quirks::default() }, &mapping(protocol, "qos = 2")).await;
             house.publish("t", "first", qos, false).await;
             house.drained_within(1).await;
-            house.broker.set_down(true);
+            house.cut_off().await;
             house.publish("bad", "poison", qos, false).await;
             let readings = house.queue(40, qos).await;
             house.drained_within(80).await;
@@ -697,7 +703,7 @@ async fn changes_of_an_outage_survive_new_sessions_and_restarts() {
 #[tokio::test(start_paused = true)]
 async fn retained_message_of_a_backlog_is_not_repeated_as_a_value() {
     let house = House::start(Quirks::default(), &mapping("3.1.1", "qos = 2")).await;
-    house.broker.set_down(true);
+    house.cut_off().await;
     house.publish("door", "open", 2, true).await;
     house.reconnect().await;
     assert_eq!(house.broker.accepted(), ["door open"]);
@@ -782,7 +788,7 @@ async fn each_mapping_queues_as_it_is_told() {
 #[tokio::test(start_paused = true)]
 async fn backlog_is_still_sent_after_queueing_was_turned_off() {
     let mut house = House::start(Quirks::default(), &mapping("3.1.1", "qos = 1")).await;
-    house.broker.set_down(true);
+    house.cut_off().await;
     house.publish("t", "stored", 1, false).await;
     house.bridge = None;
     house.broker.set_down(false);
@@ -852,7 +858,7 @@ async fn only_messages_that_reach_the_broker_count_as_sent() {
     let house = House::start(Quirks::default(), topics).await;
     house.publish("value", "1", 1, true).await;
     house.drained_within(1).await;
-    house.broker.set_down(true);
+    house.cut_off().await;
     house.publish("brief", "1", 1, false).await;
     let properties = Properties { message_expiry: Some(5), ..Properties::default() };
     let expiring = payload("1".into(), &properties, clock::unix().as_secs());

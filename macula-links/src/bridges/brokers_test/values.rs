@@ -128,7 +128,7 @@ async fn silence_does_not_overwrite_a_newer_setting() {
             house.broker.set_down(is_during_outage);
             house.broker.publish("heating", "23", 1, true);
             sleep(Duration::from_secs(1)).await;
-            house.broker.set_down(true);
+            house.cut_off().await;
             house.publish("door", "open", 1, true).await;
             if ends_session {
                 house.broker.0.lock().end_session();
