@@ -366,6 +366,41 @@ async fn rebuilt_server_grants_at_once_if_it_has_outlived_the_old_leases() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn solo_founder_waits_until_its_search_has_ended() {
+    let mut mesh = Mesh::new(25);
+    let config = CoordinationConfig { founding: Founding::Alone, ..CoordinationConfig::default() };
+    mesh.hosts.push(TestHost { number: 1, config, disk: MemoryStore::default(), running: None });
+    mesh.membership.roster.lock().is_searching = true;
+    mesh.start_idle(0);
+    mesh.lock(0).acquire(Duration::from_secs(3)).await.unwrap_err();
+    mesh.membership.roster.lock().is_searching = false;
+    assert!(mesh.lock(0).acquire(Duration::from_secs(1)).await.unwrap().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn survivor_without_a_disk_continues_the_tokens_after_the_leases() {
+    let mut mesh = Mesh::new(25);
+    mesh.membership.roster.lock().may_have_forgotten = true;
+    for number in [1, 2] {
+        let config = CoordinationConfig {
+            founding: Founding::Alone,
+            eligible: false,
+            ..CoordinationConfig::default()
+        };
+        mesh.hosts.push(TestHost { number, config, disk: MemoryStore::default(), running: None });
+        mesh.start_idle(mesh.hosts.len() - 1);
+        let me = mesh.node(mesh.hosts.len() - 1).me();
+        mesh.membership.roster.lock().ineligible.insert(me);
+        mesh.log(mesh.hosts.len() - 1).append("entry").await.unwrap();
+    }
+    let earlier = mesh.lock(1).acquire(TIMEOUT).await.unwrap();
+    mesh.kill(0).await;
+    sleep(SETTLING).await;
+    let later = mesh.lock(1).acquire(TIMEOUT).await.unwrap();
+    assert!(later.token() > earlier.token() && !earlier.is_held());
+}
+
+#[tokio::test(start_paused = true)]
 async fn new_server_waits_out_an_outage() {
     let mut mesh = Mesh::fleet(26, 1, 2).await;
     mesh.succeed_founder(Succession { is_rebuilt: false, is_reported: true }).await;

@@ -21,6 +21,8 @@ pub(super) struct Roster {
     /// The scoped or metered nodes.
     pub(super) sites: Nodes,
     pub(super) ineligible: Nodes,
+    pub(super) is_searching: bool,
+    pub(super) may_have_forgotten: bool,
     /// The node that each rebuilt node replaces.
     pub(super) rebuilt: BTreeMap<NodeId, NodeId>,
     pub(super) networks: BTreeMap<NodeId, NetworkInfo>,
@@ -95,6 +97,14 @@ impl Peers for FakePeers {
 
     fn is_eligible(&self, id: &NodeId) -> bool {
         !self.membership.roster.lock().ineligible.contains(id)
+    }
+
+    fn is_searching(&self) -> bool {
+        self.membership.roster.lock().is_searching
+    }
+
+    fn may_have_forgotten(&self) -> bool {
+        self.membership.roster.lock().may_have_forgotten
     }
 
     fn is_rebuilt(&self) -> bool {

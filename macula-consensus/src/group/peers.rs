@@ -58,9 +58,14 @@ pub trait Peers: Liveness {
         false
     }
 
-    /// Returns whether this node keeps no data, and may have restarted at the address of a group's founder. If it then founds a
-    /// group among other nodes, the tokens continue from the clock. The caller must let the earlier leases expire before it
-    /// runs the layer. Defaults to `false`.
+    /// Returns whether this node is still looking for other nodes, and so must not found a group alone. Defaults to `false`.
+    fn is_searching(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node keeps no data, and may take the place of a group's founder. If it then founds a group among
+    /// other nodes, the tokens continue from the clock. The caller must let the leases of an earlier run expire before it runs
+    /// the layer or ends its [search](Self::is_searching). Defaults to `false`.
     fn may_have_forgotten(&self) -> bool {
         false
     }

@@ -34,6 +34,9 @@ const REPLY_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// Maximum random delay before a member dials a node of another mesh.
 const MERGE_DELAY_MAX: Duration = Duration::from_secs(5);
 
+/// Time from the start in which a node dials any mesh at once, although it has met other new nodes.
+const STARTUP_PERIOD: Duration = Duration::from_secs(2);
+
 /// How long a member waits for a new node to join on its own before dialing that node.
 const NEWCOMER_GRACE: Duration = Duration::from_secs(10);
 
@@ -62,6 +65,7 @@ pub(super) struct BeaconSchedule {
     /// Time of the next beacon, unless another member sends one first.
     next_send: Timestamp,
     last_sent: Option<Timestamp>,
+    started: Timestamp,
     interval: Duration,
     was_alone: bool,
     rng: StdRng,
@@ -74,6 +78,7 @@ impl BeaconSchedule {
             candidates: BTreeMap::new(),
             next_send: now,
             last_sent: None,
+            started: now,
             interval: ALONE_BACKOFF.min,
             was_alone: true,
             rng,
@@ -106,6 +111,7 @@ impl BeaconSchedule {
         let wait = match (am_alone, is_alone) {
             (true, _) => Duration::ZERO,
             (false, true) => NEWCOMER_GRACE + self.jitter(MERGE_DELAY_MAX),
+            (false, false) if now.since(self.started) < STARTUP_PERIOD => Duration::ZERO,
             (false, false) => self.jitter(MERGE_DELAY_MAX),
         };
         let due = now + wait + if from.is_ipv6() { LINK_LOCAL_DELAY } else { Duration::ZERO };
@@ -226,9 +232,16 @@ mod tests {
     }
 
     #[test]
+    fn new_nodes_that_have_met_each_other_dial_a_mesh_at_once() {
+        let mut newcomer = BeaconSchedule::new(Timestamp::ZERO, 1);
+        newcomer.on_non_member(at(REPLY_DELAY_MAX), addr(2), 8, false, false);
+        assert_eq!(newcomer.addrs_to_dial(at(REPLY_DELAY_MAX), |_| false), [addr(2)]);
+    }
+
+    #[test]
     fn few_members_dial_when_meshes_merge() {
         let mut members: Vec<_> = (0..100).map(|seed| BeaconSchedule::new(Timestamp::ZERO, seed)).collect();
-        members.iter_mut().for_each(|member| member.on_non_member(Timestamp::ZERO, addr(1), 7, false, false));
+        members.iter_mut().for_each(|member| member.on_non_member(at(10 * SECOND), addr(1), 7, false, false));
         // Assume that gossip reaches all members half a second after the first one connects.
         let converged =
             members.iter().map(|member| member.candidates[&addr(1)].due).min().unwrap() + SECOND / 2;
@@ -237,7 +250,7 @@ mod tests {
         assert!((1..25).contains(&early), "{early}");
         let late = members
             .iter_mut()
-            .filter_map(|member| member.addrs_to_dial(at(6 * SECOND), |instance| instance == 7).pop());
+            .filter_map(|member| member.addrs_to_dial(at(16 * SECOND), |instance| instance == 7).pop());
         assert_eq!(late.count(), 0);
     }
 

@@ -85,8 +85,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         targets
     }
 
-    /// Returns whether this node would found a group alone, but should first hear from a member that was silent in the last
-    /// round. The wait is limited, because that member may be down. A node outside the realm refuses at once, and is not silent.
+    /// Returns whether this node would found a group alone, but should first finish its search for peers, or hear from a member
+    /// that was silent in the last round. The wait is limited, because that member may be down. A node outside the realm refuses at
+    /// once, and is not silent.
     pub(crate) fn awaits_replies(
         &self,
         asked: &BTreeSet<NodeId>,
@@ -98,7 +99,8 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             replies.iter().all(|(replied, _)| replied != node)
                 && (took >= DISCOVERY_TIMEOUT || !agent.env.transport.is_connected(node))
         };
-        agent.config.founding == Founding::Alone && !agent.misses_group() && asked.iter().any(is_silent)
+        agent.config.founding == Founding::Alone
+            && (agent.env.peers.is_searching() || !agent.misses_group() && asked.iter().any(is_silent))
     }
 
     /// Returns whether this node is a site that has not joined yet, or has no reply from any of the servers.

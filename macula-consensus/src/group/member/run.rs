@@ -146,6 +146,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
                 Some(running) if self.is_alone_in_mesh(running) => STARTUP_CHECK_INTERVAL,
                 Some(_) => OFFER_PAUSE,
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
+                None if self.agent.env.peers.is_searching() => STARTUP_CHECK_INTERVAL,
                 None => SEARCH_BACKOFF.after(pause),
             };
             let is_spare = running.is_none()
@@ -488,8 +489,16 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         // The node may have granted tokens in a group that it founded after the backup, and so may a lost server.
         let peers = &self.agent.env.peers;
         let follows_group = peers.is_restored() || self.agent.absent_group().is_some();
-        // The others may have tokens of a group that ended with this node's last run.
-        let may_follow_own = peers.may_have_forgotten() && !peers.others(&self.agent.realm).is_empty();
+        // This node or the others may have tokens of a group that ended with its founder's last run.
+        let has_used_group = self.agent.state.lock().previous.is_some();
+        let may_follow_own =
+            peers.may_have_forgotten() && (has_used_group || !peers.others(&self.agent.realm).is_empty());
+        if may_follow_own && has_used_group {
+            tokio::time::sleep(self.agent.config.session_ttl).await;
+            if self.agent.known().is_some() {
+                return Ok(None);
+            }
+        }
         replica.starts.had_copies = follows_group || peers.is_rebuilt() || may_follow_own;
         if !follows_group && peers.is_rebuilt() {
             self.audit.note_rebuilt();

@@ -30,7 +30,7 @@ use crate::node::wiring::groups::Groups;
 use crate::node::wiring::{anchors, first_seeds, network, segments};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
-const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time within which the members of a mesh dial a seed that has restarted. A dial that gets no answer repeats its first
 /// packet after up to 3 s, and a crash takes about as long to be noticed.
 const REDIAL_TIME: Duration = Duration::from_secs(5);

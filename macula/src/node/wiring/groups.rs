@@ -18,6 +18,7 @@ use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use macula_trust::MeshFiles;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::StartError;
@@ -27,7 +28,7 @@ use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
 use crate::node::options::StartOptions;
 use crate::node::wiring::capture::Captures;
-use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::discovery::{Discovery, MULTICAST_JOIN_TIMEOUT};
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::retained;
 use crate::node::wiring::site_classifier::SiteClassifier;
@@ -53,7 +54,7 @@ pub(crate) struct Groups {
     /// Realms whose groups are founded at startup, because the number of nodes may differ from the expected
     /// one by the time of first use.
     founded_early: Vec<Realm>,
-    /// Time for which the leases of an earlier run may last, if this node [may have forgotten](Peers::may_have_forgotten) one.
+    /// Time for which the leases of an earlier run may last, if this node may have been the seed of a mesh that it has forgotten.
     former_lease_time: Option<Duration>,
     /// Cancelled once this node no longer waits for the mesh of such a run.
     former_mesh_awaited: CancellationToken,
@@ -75,8 +76,8 @@ impl Groups {
         let sites =
             Arc::new(SiteClassifier::new(core.membership.clone(), core.peer_view.trust_store.clone()));
         let settings = settings(config, start_options, core.transport.local().id, data);
-        let may_have_forgotten =
-            settings.founding == Founding::Alone && data.is_none() && has_fixed_port(config);
+        let is_diskless_founder = settings.founding == Founding::Alone && data.is_none();
+        let may_be_seed = is_diskless_founder && has_fixed_port(config);
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
@@ -84,7 +85,8 @@ impl Groups {
                 view: core.peer_view.clone(),
                 sites: sites.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
-                may_have_forgotten,
+                may_have_forgotten: may_be_seed || is_diskless_founder && config.bootstrap.multicast,
+                search_end: config.bootstrap.multicast.then(|| Instant::now() + MULTICAST_JOIN_TIMEOUT),
                 restoration,
                 mesh_files: data.map(|data| MeshFiles::of(data.path())),
             }),
@@ -116,7 +118,7 @@ impl Groups {
             has_warned: Arc::default(),
             metrics,
             founded_early,
-            former_lease_time: may_have_forgotten.then_some(settings.session_ttl),
+            former_lease_time: may_be_seed.then_some(settings.session_ttl),
             former_mesh_awaited: CancellationToken::new(),
         })
     }
@@ -292,6 +294,8 @@ struct GroupPeers {
     sites: Arc<SiteClassifier>,
     adapts_timing: bool,
     may_have_forgotten: bool,
+    /// The time by which multicast has found any mesh, even if another new node has answered first.
+    search_end: Option<Instant>,
     restoration: Option<Arc<Restoration>>,
     mesh_files: Option<MeshFiles>,
 }
@@ -371,6 +375,10 @@ impl Peers for GroupPeers {
         let mut absent = store.key_holders();
         absent.retain(|holder| *holder != me && !self.is_present(holder));
         (*id == me || absent == [*id] || store.is_retired(id)) && self.is_rebuilt()
+    }
+
+    fn is_searching(&self) -> bool {
+        self.search_end.is_some_and(|end| Instant::now() < end)
     }
 
     fn may_have_forgotten(&self) -> bool {
