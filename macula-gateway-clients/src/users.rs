@@ -227,6 +227,12 @@ impl Users {
         self.read.lock().is_expected
     }
 
+    /// Returns whether the users file is readable, and has no user of this name, not even one that damage has suspended.
+    pub fn lacks(&self, name: &str) -> bool {
+        let read = self.read.lock();
+        read.error.is_none() && read.table.as_ref().is_none_or(|table| table.known(name).is_none())
+    }
+
     /// Returns the password hash of a user.
     pub fn get(&self, name: &str) -> Option<Arc<PasswordHash>> {
         self.read.lock().table.as_ref()?.users.get(name).cloned()

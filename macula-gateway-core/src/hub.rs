@@ -254,9 +254,8 @@ impl Hub {
         };
         let has_passwords = self.users.has_file() && peer.methods.is_none_or(|methods| methods.password);
         let name = login.name.filter(|name| !name.is_empty());
-        let is_ignored = |name| {
-            self.node.operator().config().gateway.ignore_unknown_users && self.users.get(name).is_none()
-        };
+        let is_ignored =
+            |name| self.node.operator().config().gateway.ignore_unknown_users && self.users.lacks(name);
         // Like mosquitto, ignore the credentials of a device if there are no passwords to check them against.
         if (!has_passwords || name.is_none_or(is_ignored))
             && let Some(proof) = self.anonymous_proof(peer)
