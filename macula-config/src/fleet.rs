@@ -22,11 +22,12 @@ use toml::de::{DeTable, DeValue};
 use crate::schema::key::raw;
 pub use crate::source::versioned::portable_line;
 use crate::source::{line_of, read_text};
-use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, Origin, Raw, Value};
+use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, ListenerSetting, Origin, Raw, RawConfig, Value};
 
 /// The keys that a site keeps to itself: its consent, and what would cut it off or rename it.
-const SITE_KEYS: [&str; 6] = [
+const SITE_KEYS: [&str; 7] = [
     "admin.remote",
+    "fleet.ignored_listeners",
     "forward.remote_additions",
     "node.isolated",
     "scope.enabled",
@@ -90,6 +91,19 @@ pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<St
 /// Returns whether `key` is reserved for the site, so that a fleet file may not set it.
 pub fn is_site_only(key: &str) -> bool {
     SITE_KEYS.contains(&key)
+}
+
+/// Returns whether a site with this `config` disregards the TOML `value` that a fleet file gives `key`.
+pub fn is_ignored(config: &Config, key: &str, value: &str) -> bool {
+    let ignored = &config.fleet.ignored_listeners;
+    if ignored.is_empty() {
+        return false;
+    }
+    let assigned = RawConfig::new().text("", &format!("{key} = {value}")).build();
+    let listeners = assigned.map(|assigned| assigned.gateway.all_listeners()).unwrap_or_default();
+    let is_listed =
+        |new: &ListenerSetting| ignored.iter().any(|it| it.kind == new.kind && it.addr == new.addr);
+    !listeners.is_empty() && listeners.iter().all(is_listed)
 }
 
 /// Returns whether a password is given as its hash.

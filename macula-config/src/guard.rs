@@ -29,11 +29,12 @@ const ADDRESSES: [&str; 9] = [
 ];
 
 /// The other keys that decide who is admitted, or where messages go.
-const ACCESS: [&str; 25] = [
+const ACCESS: [&str; 26] = [
     "admin.http_names",
     "admin.remote",
     "admin.site_metrics",
     "bootstrap.multicast",
+    "fleet.ignored_listeners",
     "forward.remote_additions",
     "forward.services",
     "gateway.anonymous",

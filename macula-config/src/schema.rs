@@ -801,6 +801,10 @@ schema! {
         /// Whether the full backlog of a site's durable subscription may make this node refuse publishers. If not, it drops
         /// its oldest messages, so that no site can hold up the messages for the others.
         sites_may_refuse: bool = Kind::Flag, Some("true"), Change::Live;
+
+        /// Listeners of the fleet file that this site does not open, such as `mqtt 0.0.0.0:1883`. It keeps its own value of a key
+        /// that has only such listeners. `fleet join` sets this for a board that has listeners of its own.
+        ignored_listeners: Vec<ListenerSetting> = list(rule::LISTENER, 0, 64), Some(""), Change::Live;
     }
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use macula::Node;
-use macula::config::fleet::is_site_only;
+use macula::config::fleet::{is_ignored, is_site_only};
 use macula::config::{ConfigEdit, Origin};
 use macula::data_dir::upgrade;
 use serde::{Deserialize, Serialize};
@@ -194,8 +194,12 @@ impl Record {
                 .get_config_at_next_start(key)
                 .is_ok_and(|entry| entry.value.to_string() == **text)
         };
-        let removals = ConfigEdit::unset(self.removed_keys.iter().filter(|key| is_saved(node, key)));
-        ConfigEdit::save(self.settings.iter().filter(differs)).and(removals)
+        let config = node.operator().config();
+        let (ignored, wanted): (Vec<_>, Vec<_>) =
+            self.settings.iter().partition(|(key, text)| is_ignored(&config, key, text));
+        let removed = self.removed_keys.iter().chain(ignored.into_iter().map(|(key, _)| key));
+        let removals = ConfigEdit::unset(removed.filter(|key| is_saved(node, key)));
+        ConfigEdit::save(wanted.into_iter().filter(differs)).and(removals)
     }
 
     fn needs_restart(&self, node: &Node) -> bool {

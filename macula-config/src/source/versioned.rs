@@ -6,8 +6,12 @@ use std::borrow::Cow;
 const MARKER: &str = "#!0.5.0 ";
 
 /// The keys that release 0.4.0 lacks.
-const NEW_KEYS: [&str; 3] =
-    ["fleet.sites_may_refuse", "gateway.ignore_unknown_users", "supervision.partial_start"];
+const NEW_KEYS: [&str; 4] = [
+    "fleet.ignored_listeners",
+    "fleet.sites_may_refuse",
+    "gateway.ignore_unknown_users",
+    "supervision.partial_start",
+];
 
 /// Returns the line of a configuration file that sets `key` to a TOML `value`, and with which release 0.4.0 still starts.
 pub fn portable_line(key: &str, value: &str) -> String {

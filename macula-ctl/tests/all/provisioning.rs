@@ -361,6 +361,7 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     user.json(&["--node", "home", "log", "append", "own", "entry"]);
     anna().0.retain("meter/a", "exported");
     anna().0.retain("door/code", "private");
+    anna().0.retain("sites/garden/pump", "private too");
     let join = "join site.toml --config macula.toml";
     assert_eq!(fleet(&user, join).0, 9, "the node is running");
     stop(&user, "home", home);
@@ -378,11 +379,37 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     let (mut lamp, _) = anna();
     lamp.subscribe("door/code");
     assert_eq!(lamp.receive().1, "private");
+    lamp.subscribe("sites/garden/pump");
+    assert_eq!(lamp.receive().1, "private too");
     assert!(sensor(&user, "home", "old").is_some());
     assert!(!user.ctl(&["events", "--level", "warn"]).stdout().contains("may not"));
     assert!(user.home().join("own/mesh.former/groups.redb").exists());
     assert!(!user.ctl(&["--node", "home", "health"]).stdout().contains("two groups"));
     assert!(fleet(&user, join).1.contains("is a site already"));
+}
+
+#[test]
+fn a_broker_keeps_its_listeners_until_the_fleet_file_names_others() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init");
+    let config = user.home().join("macula.toml");
+    fs::write(&config, "node.data_dir = 'own'\ngateway.listeners = ['mqtt 127.0.0.1:0 password']\n").unwrap();
+    (0..2).for_each(|_| drop(succeeds(&user, "join site.toml --config macula.toml")));
+    fs::copy(config, user.home().join("site.toml")).unwrap();
+    let _home = board(&user, "home", "home");
+    wait_for_settings(&user, &[("current", 1)]);
+    let listeners = || user.json(&["--node", "home", "status"])["doors"].as_array().unwrap().len();
+    assert_eq!(listeners(), 1);
+    let own = user.json(&["--node", "home", "status"])["doors"][0]["addr"].clone();
+    assert_ne!(Device::connect(own.as_str().unwrap(), "stranger", None).1, 0);
+
+    write(&user, &format!("{FILE}[site.home]\ngateway.mqtt = '{}'", macula_testkit::reserve_addr()));
+    succeeds(&user, "apply");
+    wait_until("the fleet's listener opens", || listeners() == 2);
+    write(&user, FILE);
+    succeeds(&user, "apply");
+    wait_until("it closes again", || listeners() == 1);
+    wait_for_settings(&user, &[("current", 1)]);
 }
 
 #[test]
@@ -393,9 +420,16 @@ fn a_broker_without_users_keeps_admitting_devices_that_send_a_name() {
     fs::write(&config, "node.data_dir = 'own'\ngateway.mqtt = '127.0.0.1:0'\n").unwrap();
     succeeds(&user, "join site.toml --config macula.toml");
     fs::copy(config, user.home().join("site.toml")).unwrap();
-    let _home = board(&user, "home", "home");
+    let home = board(&user, "home", "home");
     wait_for_settings(&user, &[("current", 1)]);
     assert_eq!(Device::connect(&mqtt(&user, "home"), "plug", Some(("DVES_USER", "DVES_PASS"))).1, 0);
     assert!(sensor(&user, "home", "wrong").is_none());
     assert!(sensor(&user, "home", "old").is_some());
+
+    let users = user.home().join("own/users");
+    fs::remove_file(&users).unwrap();
+    fs::create_dir(users).unwrap();
+    stop(&user, "home", home);
+    let _home = board(&user, "home", "home");
+    assert!(sensor(&user, "home", "wrong").is_none(), "an unreadable file may have the user");
 }

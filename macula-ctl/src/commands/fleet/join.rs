@@ -5,12 +5,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use macula::config::fleet::portable_line;
 use macula::config::{Anonymous, Config, Entry, Origin, RawConfig, Value, saved};
 use macula::data_dir::{BaseDirs, DataDir, file};
-use macula_console::api::Log;
+use macula_console::api::{Health, Log};
 use serde_json::json;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::{FleetJoin, Global, ImportMosquitto};
 use crate::client::Client;
@@ -31,6 +33,7 @@ const LISTENER_KEYS: [&str; 6] = [
     "gateway.mqtt_ws",
 ];
 
+const IGNORED_LISTENERS_KEY: &str = "fleet.ignored_listeners";
 const USERS_KEY: &str = "gateway.users_file";
 const UNKNOWN_USERS_KEY: &str = "gateway.ignore_unknown_users";
 
@@ -38,6 +41,10 @@ const RULES_LOST: &str = "its access rules give way to the fleet's policy, which
                           the server's policy.toml";
 const BRIDGES_LOST: &str =
     "its bridges and links carry nothing until their local topics in links.toml begin with `sites/NAME/`";
+
+/// Maximum time for which the command waits for the service to join.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The node that is to become a site.
 struct Board {
@@ -99,17 +106,36 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
         );
         lines.extend(overridden.iter().map(|line| format!("  {line}")));
     }
-    lines.push(
-        if is_service { "the board is joining the fleet" } else { "start the node to join the fleet" }.into(),
-    );
+    let obstacle = if is_service { obstacle().await } else { None };
+    lines.push(match &obstacle {
+        Some(obstacle) => format!("the board has not joined yet: {obstacle}"),
+        None if is_service => "the board is joining the fleet".into(),
+        None => "start the node to join the fleet".into(),
+    });
     if import.is_some() {
         lines.push(
             "  next: `sudo systemctl disable --now mosquitto`, whose ports the node then takes over".into(),
         );
     }
+    let config = args.config.display().to_string();
     let document =
-        json!({ "config": args.config.display().to_string(), "warnings": losses, "overridden": overridden });
+        json!({ "config": config, "warnings": losses, "overridden": overridden, "obstacle": obstacle });
     output::done(&document, &lines.join("\n"))
+}
+
+/// Waits briefly for the service to join. If it does not, returns its reason and advice.
+async fn obstacle() -> Option<String> {
+    let client = Client::new(service::SOCKET.into());
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut obstacle = "the service does not answer; see `journalctl -u macula -e`".to_owned();
+    while Instant::now() < deadline {
+        sleep(JOIN_INTERVAL).await;
+        // The node restarts once it has its certificate.
+        let Ok(health) = client.get::<Health>("/v1/health").await else { continue };
+        let check = health.checks.into_iter().find(|check| check.name == "mesh")?;
+        obstacle = format!("{}\n  {}", check.message, check.mend?);
+    }
+    Some(obstacle)
 }
 
 /// Returns whether the service is running, and has a log.
@@ -125,6 +151,10 @@ fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMos
             "pass such a file to `--config`",
         ));
     };
+    if !args.force && fs::read_to_string(&args.config).is_ok_and(|text| text.starts_with(HEADER)) {
+        let hint = "omit `--mosquitto` to keep its users and values, or add `--force` to import them again";
+        return Err(CliError::usage("this board has been prepared for a fleet already", hint));
+    }
     Ok(ImportMosquitto {
         file: file.into(),
         to: Path::new(".").join(directory),
@@ -161,8 +191,14 @@ async fn convert(
         board.config.entries().into_iter().zip(board.effective.entries()).zip(site.entries())
     {
         let key = own.key.name;
+        if has_listeners && LISTENER_KEYS.contains(&key) {
+            if effective.origin != Origin::Default && effective.value != Value::Unset {
+                text += &portable_line(key, &effective.value.to_string());
+            }
+            stale_keys.extend((effective.origin == Origin::Saved).then(|| key.to_owned()));
+            continue;
+        }
         let is_own = key == "node.data_dir"
-            || has_listeners && LISTENER_KEYS.contains(&key)
             || key.starts_with("gateway.") && effective.origin != Origin::Default
             || !is_in_file(&fleet) && !is_obsolete(&effective, &board.effective);
         if is_own && is_in_file(&fleet) && key != "node.data_dir" && effective.value != fleet.value {
@@ -180,6 +216,12 @@ async fn convert(
         if is_in_file(&entry) && entry.value != Value::Unset {
             text += &portable_line(key, &entry.value.to_string());
         }
+    }
+    // The fleet's listeners could collide with the board's, or admit the clients that those refuse.
+    let ignored = site.gateway.all_listeners().into_iter().map(|it| format!("{} {}", it.kind, it.addr));
+    let ignored: Vec<String> = ignored.collect();
+    if has_listeners && !ignored.is_empty() {
+        text += &portable_line(IGNORED_LISTENERS_KEY, &Value::List(ignored).to_string());
     }
     // Devices often send a default user name, which would start to count once the fleet adds its users.
     if has_listeners && board.ignores_credentials() && !text.contains(UNKNOWN_USERS_KEY) {
@@ -210,7 +252,7 @@ fn is_in_file(entry: &Entry) -> bool {
 /// Returns whether a setting of the board only suits its life outside the fleet.
 fn is_obsolete(entry: &Entry, config: &Config) -> bool {
     let key = entry.key.name;
-    matches!(key, "node.id" | "scope.name")
+    matches!(key, "node.id" | "scope.name" | IGNORED_LISTENERS_KEY)
         || key.starts_with("bootstrap.")
         || key == "node.address" && config.node.address.ip().is_loopback()
 }

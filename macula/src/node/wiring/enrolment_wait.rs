@@ -48,8 +48,8 @@ impl EnrolmentWait {
                 Self::new("an approval", "its ticket admits only approved boards", &advice)
             }
             MeshError::Refused(Refused::Used | Refused::Expired | Refused::Withdrawn | Refused::Unknown) => {
-                let advice = "replace its configuration with the output of `macula_ctl fleet image` at the server, \
-                              and restart it";
+                let advice = "run `macula_ctl fleet image > site.toml` at the server, and `macula_ctl fleet join site.toml` \
+                              on this board";
                 Self::new("a valid ticket", &error.to_string(), advice)
             }
             _ => Self::new("its certificate", &error.to_string(), "check `macula_ctl health` at the server"),

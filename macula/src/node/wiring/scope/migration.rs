@@ -81,11 +81,20 @@ impl ScopeMember {
 
     /// Returns the name that a `topic` gets in this scope, unless it is shared or belongs to a scope already.
     pub(crate) fn first_scoped_name(&self, topic: &Name) -> Option<Name> {
-        let root = self.scope.prefix().as_str().trim_end_matches(|c| c != '.');
-        if topic.as_str().starts_with(root) {
+        // A board from an image has never been in a mesh with other scopes.
+        let is_scoped = match self.is_from_image {
+            true => self.scope.local_stored_name(topic.as_str()).is_some(),
+            false => self.is_under_root(topic),
+        };
+        if is_scoped {
             return None;
         }
         self.scope.mesh_name(topic).ok().filter(|new| new != topic)
+    }
+
+    /// Returns whether `topic` begins as the prefixes of all scopes do.
+    fn is_under_root(&self, topic: &Name) -> bool {
+        topic.as_str().starts_with(self.scope.prefix().as_str().trim_end_matches(|c| c != '.'))
     }
 
     /// Copies the values that this node has published, and those of public nodes on topics that are now imported.
@@ -96,7 +105,9 @@ impl ScopeMember {
             core.membership.members().iter().filter(is_public).map(Member::id).collect_tree();
         let rename = |topic: &Name, publisher: &NodeId| {
             let new = self.first_scoped_name(topic)?;
-            let is_imported = servers.contains(publisher) && scope.may_enter(scope.realm(), &new);
+            let is_imported = servers.contains(publisher)
+                && !self.is_under_root(topic)
+                && scope.may_enter(scope.realm(), &new);
             (*publisher == self.me || is_imported).then_some(new)
         };
         core.pubsub.copy_retained(scope.realm(), pattern, &rename).await
