@@ -8,6 +8,7 @@ use macula_dht::Announced;
 use macula_proto::limits::PAYLOAD_BYTES_MAX;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Name, NodeId, Realm};
+use macula_transport::deadline_in;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -102,7 +103,7 @@ impl Bus for MemoryBus {
     ) -> Result<Published, PublishError> {
         payload.check_within(PAYLOAD_BYTES_MAX)?;
         let (mut published, deliveries) = self.dispatch(realm, topic, payload, !options.wait.is_zero());
-        let deadline = Instant::now() + options.wait;
+        let deadline = deadline_in(options.wait);
         for (node, delivery) in deliveries {
             let delivery = delivery.settle(deadline).await;
             if node == self.node.id {
@@ -122,11 +123,11 @@ impl Bus for MemoryBus {
         within: Duration,
     ) -> Result<Acknowledged, PublishError> {
         payload.check_within(PAYLOAD_BYTES_MAX)?;
-        let deadline = Instant::now() + within;
+        let deadline = deadline_in(within);
         let (content, matching, copies) = self.dispatch_tracked(realm, topic, payload, options);
         let mut acknowledged = Acknowledged::default();
         for (node, delivery, outcome) in copies {
-            delivery.settle((Instant::now() + options.wait).min(deadline)).await;
+            delivery.settle(deadline_in(options.wait).min(deadline)).await;
             let outcome = tokio::time::timeout_at(deadline, outcome).await;
             acknowledged.note(node, read_outcome(outcome.ok().and_then(Result::ok)));
         }
@@ -261,7 +262,7 @@ async fn serve(
         let until = Instant::now() + left / (members.len() - asked) as u32;
         let audience = Audience::of(&node.local, content);
         let (delivery, outcome) = offer_tracked(node, &audience, content, options, &scope);
-        delivery.settle((Instant::now() + options.wait).min(until)).await;
+        delivery.settle(deadline_in(options.wait).min(until)).await;
         if let Ok(Ok(Outcome::Taken)) = tokio::time::timeout_at(until, outcome).await {
             return Some(node.id);
         }

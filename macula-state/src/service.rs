@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::{Access, Action, Clock, Events, Gate, NodeId, Permit, Realm};
-use macula_transport::Transport;
 use macula_transport::sys::DiskBytes;
+use macula_transport::{Transport, deadline_in};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{timeout, timeout_at};
 
 use super::blob_store::BlobStore;
 use super::blob_transfer::TransferLimits;
@@ -387,7 +387,7 @@ impl<T: Transport> SharedState<T> {
     /// [`HandoverError`] if some objects were not confirmed by any other node. They stay in this node's
     /// store.
     pub async fn hand_over(&self, within: Duration) -> std::result::Result<(), HandoverError> {
-        let deadline = Instant::now() + within;
+        let deadline = deadline_in(within);
         for (realm, realm_state) in &self.inner.realms {
             self.update_placement(realm, realm_state);
             realm_state.replica.lock().begin_handover(self.inner.now());

@@ -382,7 +382,9 @@ impl Recorded {
         let is_confirmed = self.readers(&store.ledger(), entry).all(|(_, is_confirmed)| is_confirmed);
         if !is_confirmed
             && !is_volatile
-            && let Ok(Err(error)) = timeout_at(begun + within, store.sync_entry(entry.index)).await
+            && let Ok(Err(error)) =
+                timeout_at(macula_transport::deadline_after(begun, within), store.sync_entry(entry.index))
+                    .await
         {
             metrics.refused.inc();
             return Err(error);

@@ -63,6 +63,17 @@ impl Clock for TokioClock {
     }
 }
 
+/// Returns the time at which `timeout` ends. Unlike an addition, it accepts [`Duration::MAX`].
+pub fn deadline_in(timeout: Duration) -> Instant {
+    deadline_after(Instant::now(), timeout)
+}
+
+/// Like [`deadline_in`], for a timeout that began at `start`.
+pub fn deadline_after(start: Instant, timeout: Duration) -> Instant {
+    const THIRTY_YEARS: Duration = Duration::from_hours(30 * 365 * 24);
+    start + timeout.min(THIRTY_YEARS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,7 +110,7 @@ pub use any::{AnyRx, AnyTransport, AnyTx};
 pub use authority::{Authority, AuthorityError};
 pub use batch::FrameBatch;
 pub use claims::{Claims, ClaimsError};
-pub use clock::TokioClock;
+pub use clock::{TokioClock, deadline_after, deadline_in};
 pub use codes::{CloseReason, ResetCode};
 pub use credential::error::CredentialError;
 #[allow(deprecated)]

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use macula_dht::{Directory, Record};
 use macula_proto::{Access, Action, Forbidden, Name, NodeId, Realm};
-use macula_transport::Transport;
-use tokio::time::Instant;
+use macula_transport::{Transport, deadline_in};
 
 use crate::interest::abbreviation;
 use crate::interest::keys::{self, Want};
@@ -39,7 +38,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         within: Duration,
     ) -> (Vec<KnownSubscriber>, usize) {
         let route = self.inner.route(realm, topic);
-        let unresolved = route.ready(Instant::now() + within).await;
+        let unresolved = route.ready(deadline_in(within)).await;
         let mut known = BTreeMap::new();
         for found in route.found() {
             found

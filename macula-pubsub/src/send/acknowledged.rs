@@ -15,7 +15,7 @@ use std::time::Duration;
 use macula_dht::Directory;
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, Name, NodeId, Realm};
-use macula_transport::{Target, Transport};
+use macula_transport::{Target, Transport, deadline_after, deadline_in};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -148,7 +148,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         is_last_value: bool,
         within: Duration,
     ) -> Result<bool, PublishError> {
-        let deadline = Instant::now() + within;
+        let deadline = deadline_in(within);
         // The message was accepted earlier, possibly under a higher size limit.
         payload.check()?;
         let route = self.inner.route_for(realm, topic, &Payload::default())?;
@@ -196,8 +196,15 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             ..terms
         };
         if let Some(scope) = self.scope_to_serve_first(&route, context) {
-            let sent =
-                boxed(self.send_scope_first(scope, route, payload, terms, context, now + within)).await?;
+            let sent = boxed(self.send_scope_first(
+                scope,
+                route,
+                payload,
+                terms,
+                context,
+                deadline_after(now, within),
+            ))
+            .await?;
             self.core.metrics.acknowledged_seconds.observe(now.elapsed());
             return Ok(sent.acknowledged);
         }
@@ -206,7 +213,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if let Some(misses) = misses.as_ref().filter(|_| unresolved > 0) {
             misses.report_unknown();
         }
-        let deadline = if terms.is_to_all { Instant::now() } else { now } + within;
+        let deadline = deadline_after(if terms.is_to_all { Instant::now() } else { now }, within);
         let acknowledged = self.await_all(progress, terms, deadline, misses.as_ref(), context).await;
         self.core.metrics.acknowledged_seconds.observe(now.elapsed());
         Ok(Acknowledged { unresolved, ..acknowledged })
@@ -301,7 +308,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut now = Instant::now();
         if let Some(delivery) = Some(delivery).filter(|it| !it.is_settled()) {
             // Boxed to keep the future of a local message small.
-            Box::pin(self.settle_delivery(delivery, (now + terms.options.wait).min(deadline))).await;
+            Box::pin(self.settle_delivery(delivery, deadline_after(now, terms.options.wait).min(deadline)))
+                .await;
             now = Instant::now();
         }
         let links: Vec<Arc<Link>> =
@@ -520,7 +528,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let audience = Audience::of(&self.core.local, content);
         let (tracker, outcome) = Tracker::with_outcome();
         let delivery = self.offer_locally(&audience, content, options.wait, scope, Some(tracker));
-        self.settle_delivery(delivery, (Instant::now() + options.wait).min(until)).await;
+        self.settle_delivery(delivery, deadline_in(options.wait).min(until)).await;
         read_outcome(tokio::time::timeout_at(until, outcome).await.ok().and_then(Result::ok))
     }
 

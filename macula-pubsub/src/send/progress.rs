@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use macula_dht::Directory;
 use macula_proto::NodeId;
-use macula_transport::Transport;
 use macula_transport::runtime::anywhere;
+use macula_transport::{Transport, deadline_after, deadline_in};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -174,7 +174,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let now = Instant::now();
         for WaitingCopy { waits_for, sent, picks } in waiting {
             let timeout = if waits_for == WaitsFor::Room { options.wait } else { options.connect };
-            match timeout_at(now + timeout, sent).await {
+            match timeout_at(deadline_after(now, timeout), sent).await {
                 Ok(Ok(Sent::Yes)) => {
                     published.peers += 1;
                     published.groups += picks.len();
@@ -186,8 +186,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             unserved.extend(picks);
         }
         self.count_copies(&before, &published, messages);
-        published.add_local(&self.settle_delivery(delivery, now + options.wait).await);
-        let deadline = Instant::now() + options.connect.max(options.wait);
+        published.add_local(&self.settle_delivery(delivery, deadline_after(now, options.wait)).await);
+        let deadline = deadline_in(options.connect.max(options.wait));
         for (pick, content) in unserved.into_iter().zip(content.iter().cycle()) {
             // Boxed to keep this future small when there are no queue groups.
             match Box::pin(self.hand_over(content, pick, options, deadline)).await {
@@ -217,7 +217,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             let Member::There(link) = member else {
                 let audience = Audience::of(&self.core.local, content);
                 let delivery = self.offer_locally(&audience, content, options.wait, &scope, None);
-                let delivery = self.settle_delivery(delivery, Instant::now() + options.wait).await;
+                let delivery = self.settle_delivery(delivery, deadline_in(options.wait)).await;
                 if delivery.taken + delivery.repeated == 0 {
                     continue;
                 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use macula_dht::Directory;
 use macula_proto::erase::boxed;
 use macula_proto::{Name, NodeId, Realm};
-use macula_transport::Transport;
 use macula_transport::tasks::TaskSet;
+use macula_transport::{Transport, deadline_after, deadline_in};
 use tokio::time::{Instant, timeout_at};
 
 use crate::deliver::receipt::Outcome;
@@ -96,7 +96,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             inner.look_up(route, payload, terms, &self.context, begun + timeout).await?;
         let unnamed = progress.published.unnamed;
         let sent = Instant::now();
-        let copies = inner.trace_all(progress, options, sent, begun + within).await;
+        let copies = inner.trace_all(progress, options, sent, deadline_after(begun, within)).await;
         Ok(PublishTrace { looked_up: sent - begun, copies, unnamed, unresolved })
     }
 }
@@ -141,7 +141,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let copy =
             |(node, group, outcome): CopyResult| TracedCopy { node, group, outcome, took: sent.elapsed() };
         let mut copies: Vec<TracedCopy> = full.into_iter().map(refused).map(copy).collect();
-        self.settle_delivery(delivery, (Instant::now() + options.wait).min(deadline)).await;
+        self.settle_delivery(delivery, deadline_in(options.wait).min(deadline)).await;
         while let Some(result) = results.join_next().await {
             match result {
                 Ok(result) => copies.push(copy(result)),

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use macula_dht::Directory;
 use macula_proto::Timestamp;
-use macula_transport::Transport;
+use macula_transport::{Transport, deadline_in};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::client::fast_path::{FastCall, Route};
 use crate::client::responses::Event;
@@ -109,7 +108,7 @@ impl<T: Transport, D: Directory> Caller<T, D> {
             }
         };
         let after = self.request.timeout.unwrap_or(inner.config.timeout);
-        let fast_path = inner.send(&cached.route, payload.clone(), after, Instant::now() + after);
+        let fast_path = inner.send(&cached.route, payload.clone(), after, deadline_in(after));
         if fast_path.is_none() {
             // The stream may have closed. The slow path opens a new one.
             *self.route.lock() = None;

@@ -4,6 +4,7 @@ use std::future::{Future, pending};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use macula_transport::deadline_in;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -37,7 +38,7 @@ const LOST: u8 = 2;
 
 impl CallLimits {
     pub(crate) fn new(request: &CallRequest, timeout: Duration) -> Self {
-        let expiry = Expiry { deadline: Instant::now() + timeout, cancel: request.cancel.clone() };
+        let expiry = Expiry { deadline: deadline_in(timeout), cancel: request.cancel.clone() };
         Self { expiry, after: timeout, delivery: Delivery::default() }
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use macula_platform::{CoordinationError, FencingToken, Leader};
 use macula_rpc::{Caching, CallError, CallRequest, Reply};
+use macula_transport::deadline_in;
 use tokio::time::Instant;
 
 use crate::payload::IntoPayload;
@@ -48,7 +49,7 @@ impl Election {
 
     async fn call_leader(&self, mut request: CallRequest) -> Result<Reply, Error> {
         let timeout = request.timeout.unwrap_or_else(|| self.node.operator().config().rpc.default_timeout);
-        let until = Instant::now() + timeout;
+        let until = deadline_in(timeout);
         request.realm = self.realm.clone();
         request.caching = Some(Caching::Off);
         let mut leader = self.current_leader().await?;

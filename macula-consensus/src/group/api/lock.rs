@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::Object;
-use macula_transport::Transport;
+use macula_transport::{Transport, deadline_in};
 use tokio::sync::watch;
 
 use crate::LogStore;
@@ -101,7 +101,7 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
     }
 
     async fn wait_for(&self, mode: LockMode, timeout: Duration) -> Result<LockGuard<T, S>> {
-        let until = tokio::time::Instant::now() + timeout;
+        let until = deadline_in(timeout);
         loop {
             let pending = tokio::time::timeout_at(until, self.pending(mode)).await;
             let pending = pending.unwrap_or_else(|_| Err(self.client.no_session(timeout)))?;

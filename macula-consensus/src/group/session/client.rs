@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use macula_proto::erase::boxed;
 use macula_proto::{Object, Timestamp, report};
-use macula_transport::Transport;
 use macula_transport::tasks::TaskSet;
+use macula_transport::{Transport, deadline_in};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -160,7 +160,7 @@ impl<T: Transport, S: LogStore> Client<T, S> {
     /// Requests a session, and prevents it from being closed as unused for at least `duration`.
     pub(crate) fn use_session_for(&self, duration: Duration) {
         let mut used_until = self.used_until.lock();
-        *used_until = (Instant::now() + duration).max(*used_until);
+        *used_until = deadline_in(duration).max(*used_until);
         self.is_session_wanted.send_if_modified(|is_wanted| !std::mem::replace(is_wanted, true));
     }
 
