@@ -378,26 +378,37 @@ async fn solo_founder_waits_until_its_search_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn survivor_without_a_disk_continues_the_tokens_after_the_leases() {
-    let mut mesh = Mesh::new(25);
-    mesh.membership.roster.lock().may_have_forgotten = true;
-    for number in [1, 2] {
-        let config = CoordinationConfig {
-            founding: Founding::Alone,
-            eligible: false,
-            ..CoordinationConfig::default()
-        };
-        mesh.hosts.push(TestHost { number, config, disk: MemoryStore::default(), running: None });
-        mesh.start_idle(mesh.hosts.len() - 1);
-        let me = mesh.node(mesh.hosts.len() - 1).me();
-        mesh.membership.roster.lock().ineligible.insert(me);
-        mesh.log(mesh.hosts.len() - 1).append("entry").await.unwrap();
+async fn survivors_without_disks_found_one_group_and_continue_the_tokens() {
+    for (seed, users) in (0..12).zip([1..4, 3..4].iter().cycle()) {
+        let mut mesh = Mesh::new(seed);
+        mesh.membership.roster.lock().may_have_forgotten = true;
+        let config = CoordinationConfig { founding: Founding::Alone, eligible: false, ..Default::default() };
+        for at in 0..4 {
+            let number = u8::try_from(at).unwrap() + 1;
+            mesh.hosts.push(TestHost {
+                number,
+                config: config.clone(),
+                disk: MemoryStore::default(),
+                running: None,
+            });
+            mesh.start_idle(at);
+            let me = mesh.node(at).me();
+            mesh.membership.roster.lock().ineligible.insert(me);
+            mesh.log(at).append("entry").await.unwrap();
+        }
+        let earlier = mesh.lock(3).acquire(TIMEOUT).await.unwrap();
+        mesh.kill(0).await;
+        let mut appends = tokio::task::JoinSet::new();
+        for log in users.clone().map(|at| mesh.log(at)) {
+            appends.spawn(async move { log.append("again").await.unwrap() });
+        }
+        let mut offsets = appends.join_all().await;
+        assert!(!earlier.is_held());
+        offsets.sort();
+        offsets.dedup();
+        assert_eq!(offsets.len(), users.len(), "seed {seed}");
+        assert!(mesh.lock(3).acquire(TIMEOUT).await.unwrap().token() > earlier.token());
     }
-    let earlier = mesh.lock(1).acquire(TIMEOUT).await.unwrap();
-    mesh.kill(0).await;
-    sleep(SETTLING).await;
-    let later = mesh.lock(1).acquire(TIMEOUT).await.unwrap();
-    assert!(later.token() > earlier.token() && !earlier.is_held());
 }
 
 #[tokio::test(start_paused = true)]

@@ -103,6 +103,10 @@ impl Peers for FakePeers {
         self.membership.roster.lock().is_searching
     }
 
+    fn are_all_founders(&self) -> bool {
+        self.may_have_forgotten()
+    }
+
     fn may_have_forgotten(&self) -> bool {
         self.membership.roster.lock().may_have_forgotten
     }

@@ -58,7 +58,12 @@ pub trait Peers: Liveness {
         false
     }
 
-    /// Returns whether this node is still looking for other nodes, and so must not found a group alone. Defaults to `false`.
+    /// Returns whether any member may found a group alone, so that each has to answer before this node does. Defaults to `false`.
+    fn are_all_founders(&self) -> bool {
+        false
+    }
+
+    /// Returns whether this node is still looking for other nodes, and so must not found a group. Defaults to `false`.
     fn is_searching(&self) -> bool {
         false
     }

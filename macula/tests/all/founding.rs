@@ -1,12 +1,14 @@
 //! A first node that restarts without its data.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use macula::Node;
 use macula::coordination::{FencingToken, LockMode, LogOffset};
-use macula::testing::MemoryNetwork;
+use macula::testing::{Injected, MemoryNetwork};
 use macula_testkit::{in_time, reserve_addr};
+use macula_transport::TokioClock;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{addr_of, wait_for_members};
@@ -232,4 +234,53 @@ fn killed_first_node_is_replaced_before_it_is_declared_dead() {
         assert!(next_token(&first).await > before);
         member.shutdown().await;
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn tokens_keep_growing_among_expected_founders_without_disks() {
+    let network = MemoryNetwork::new(3);
+    let clock = Arc::new(TokioClock::default());
+    let start = async |number: usize| {
+        // The system's date stands still while the paused clock advances.
+        let injected = Injected { boot_clock: Some(clock.clone()), ..Injected::default() };
+        let builder = Node::builder()
+            .injected(injected)
+            .in_memory(&network)
+            .listen(&format!("10.9.0.{}:4000", number + 1));
+        let builder = builder.seed(&format!("10.9.0.{}:4000", (number + 1) % 3 + 1));
+        builder.set("platform.founders_expected", "3").start().await.unwrap()
+    };
+    let mut nodes = vec![start(0).await, start(1).await, start(2).await];
+    sleep(Duration::from_secs(10)).await;
+    let earlier = next_token(&nodes[0]).await;
+    let founder = (0..3).min_by_key(|at| nodes[*at].node_id()).unwrap();
+    nodes[founder].shutdown().await;
+    nodes[founder] = start(founder).await;
+    sleep(Duration::from_secs(20)).await;
+    assert!(next_token(&nodes[(founder + 1) % 3]).await > earlier);
+}
+
+#[tokio::test(start_paused = true)]
+async fn longest_duration_works_as_a_timeout() {
+    let network = MemoryNetwork::new(4);
+    let first = Node::builder().in_memory(&network).start().await.unwrap();
+    let node = Node::builder().in_memory(&network).seed(&addr_of(&first)).start().await.unwrap();
+    wait_for_members(&[&first, &node]).await;
+    let mut subscription = first.subscribe("news").await.unwrap();
+    tokio::spawn(async move { while subscription.recv().await.is_some() {} });
+    let _echo = first.register("echo", |_| async { macula::reply("text") }).await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+
+    assert!(node.lock("inventory").unwrap().acquire(Duration::MAX).await.unwrap().is_held());
+    let message = || macula::Publish::new("news", "text").unwrap().wait(Duration::MAX);
+    in_time("sending", node.publish_with(message())).await.unwrap();
+    assert!(
+        in_time("the acknowledgement", node.publish_acknowledged(message(), Duration::MAX))
+            .await
+            .unwrap()
+            .is_complete()
+    );
+    node.call_with(macula::rpc::CallRequest::new("echo".parse().unwrap()).timeout(Duration::MAX))
+        .await
+        .unwrap();
 }

@@ -84,6 +84,10 @@ pub(crate) struct State<S: LogStore> {
     pub(crate) aside_since: Option<Timestamp>,
     /// The group information that this node last discarded.
     pub(super) previous: Option<GroupInfo>,
+    /// The time at which that information was discarded.
+    pub(super) forgotten_at: Option<Instant>,
+    /// Whether the replica of a new group is being written and opened.
+    pub(super) is_founding: bool,
     /// The group that an operator has declared lost.
     pub(super) given_up: Option<GroupId>,
     /// A node that was found to have a copy of a group without live voters.
@@ -130,6 +134,8 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             faults: Faults::default(),
             aside_since: None,
             previous: None,
+            forgotten_at: None,
+            is_founding: false,
             given_up: None,
             survivor: None,
             durable_group: None,
@@ -363,6 +369,10 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
     /// membership has changed. A request from a node in a different group makes this node query that node in
     /// return.
     pub(crate) fn on_discovery_request(&self, from: NodeId, theirs: Option<GroupId>) {
+        // An idle client may be the node that has to found the next group.
+        if theirs.is_none() && self.env.peers.may_have_forgotten() && self.is_client_of_lost_group() {
+            self.forget_info();
+        }
         let leads = self.info().is_some_and(|info| {
             // A client may not know the latest leader. Ordinary discovery requests name the sender's group,
             // so a request without a group may be a prompt from the leader.
@@ -520,6 +530,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let info = state.participation.info().cloned();
         if state.participation.forget_info() {
             state.previous = info;
+            state.forgotten_at = Some(Instant::now());
             self.called.notify_one();
         }
     }
@@ -585,10 +596,22 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         Ok(self.replicas()?.into_iter().find(|replica| replica.storage != NO_STORAGE))
     }
 
-    /// Returns whether the store has, or once had, a replica for this realm. Such a node never founds a
-    /// group.
-    pub(crate) fn had_replica(&self) -> Result<bool> {
-        Ok(!self.replicas()?.is_empty())
+    /// Returns whether the store allows this node to found a group. It must have no replica, and a disk must never have had one.
+    pub(crate) fn may_found(&self) -> Result<bool> {
+        if self.env.peers.may_have_forgotten() {
+            return Ok(self.stored_replica()?.is_none());
+        }
+        Ok(self.replicas()?.is_empty())
+    }
+
+    /// Returns whether this node tells others that it may found a group, so that those with higher ids wait.
+    pub(crate) fn is_candidate(&self) -> bool {
+        // The group that a client knows may have just ended with its founder.
+        let peers = &self.env.peers;
+        let may_replace = peers.may_have_forgotten() && peers.are_all_founders();
+        // In this order, a founder is a candidate until it has a group to report.
+        let is_free = (self.group_id().is_none() || may_replace) && self.may_found().unwrap_or(false);
+        is_free || self.state.lock().is_founding
     }
 
     /// Persists a new replica. A founder passes the first log entry as `first`.

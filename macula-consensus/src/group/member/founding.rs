@@ -85,9 +85,18 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         targets
     }
 
-    /// Returns whether this node would found a group alone, but should first finish its search for peers, or hear from a member
-    /// that was silent in the last round. The wait is limited, because that member may be down. A node outside the realm refuses at
-    /// once, and is not silent.
+    /// Returns whether this node should not found a group yet, because it is searching for peers, or has just lost a group whose
+    /// leases may still be valid.
+    pub(crate) fn is_too_early(&self) -> bool {
+        let agent = &self.agent;
+        let forgotten_at = agent.state.lock().forgotten_at;
+        agent.env.peers.is_searching()
+            || agent.env.peers.may_have_forgotten()
+                && forgotten_at.is_some_and(|at| at.elapsed() < agent.config.session_ttl)
+    }
+
+    /// Returns whether this node would found a group alone, but should first hear from a member that was silent in the last
+    /// round. Unless that member may found one too, the wait is limited. A node outside the realm refuses at once, and is not silent.
     pub(crate) fn awaits_replies(
         &self,
         asked: &BTreeSet<NodeId>,
@@ -100,7 +109,8 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
                 && (took >= DISCOVERY_TIMEOUT || !agent.env.transport.is_connected(node))
         };
         agent.config.founding == Founding::Alone
-            && (agent.env.peers.is_searching() || !agent.misses_group() && asked.iter().any(is_silent))
+            && (agent.env.peers.are_all_founders() || !agent.misses_group())
+            && asked.iter().any(is_silent)
     }
 
     /// Returns whether this node is a site that has not joined yet, or has no reply from any of the servers.

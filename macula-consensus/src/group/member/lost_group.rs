@@ -25,8 +25,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             return None;
         }
         let info = self.known().or_else(|| self.state.lock().previous.clone())?;
-        (self.may_return(&info) && self.is_absent(&info) && self.had_replica().is_ok_and(|had| !had))
-            .then_some(info)
+        (self.may_return(&info) && self.is_absent(&info) && self.may_found().unwrap_or(false)).then_some(info)
     }
 
     /// Returns whether a reported group was probably in this node's memory before its restart. Idle clients keep reporting it.

@@ -146,7 +146,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
                 Some(running) if self.is_alone_in_mesh(running) => STARTUP_CHECK_INTERVAL,
                 Some(_) => OFFER_PAUSE,
                 None if self.is_served() => RIVAL_SCAN_INTERVAL,
-                None if self.agent.env.peers.is_searching() => STARTUP_CHECK_INTERVAL,
+                None if self.is_too_early() => STARTUP_CHECK_INTERVAL,
                 None => SEARCH_BACKOFF.after(pause),
             };
             let is_spare = running.is_none()
@@ -433,7 +433,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         if self.agent.superseded().is_some() {
             return Ok(None);
         }
-        let may_found = !self.agent.had_replica()?;
+        let may_found = self.agent.may_found()?;
         let mut targets = match self.refresh_targets() {
             Some(targets) => targets,
             None if may_found => self.founder_candidates(),
@@ -447,8 +447,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             );
         }
         let begun = Instant::now();
+        let was_too_early = self.is_too_early();
         let replies = self.messenger.discover(targets.clone()).await;
-        let is_inconclusive = self.awaits_replies(&targets, &replies, begun.elapsed());
+        let is_inconclusive = was_too_early || self.awaits_replies(&targets, &replies, begun.elapsed());
         if self.messenger.verify_loss().await {
             return self.found([self.agent.my_voter()].into()).await;
         }
@@ -493,12 +494,6 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let has_used_group = self.agent.state.lock().previous.is_some();
         let may_follow_own =
             peers.may_have_forgotten() && (has_used_group || !peers.others(&self.agent.realm).is_empty());
-        if may_follow_own && has_used_group {
-            tokio::time::sleep(self.agent.config.session_ttl).await;
-            if self.agent.known().is_some() {
-                return Ok(None);
-            }
-        }
         replica.starts.had_copies = follows_group || peers.is_rebuilt() || may_follow_own;
         if !follows_group && peers.is_rebuilt() {
             self.audit.note_rebuilt();
@@ -507,8 +502,12 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         }
         // Write the metadata and the first log entry atomically. A replica without voters would wait forever
         // to be admitted.
-        let running =
-            self.open(self.agent.create(replica, Some(Replica::founded_by(&voters))).await?).await?;
+        self.agent.state.lock().is_founding = true;
+        let created =
+            async { self.open(self.agent.create(replica, Some(Replica::founded_by(&voters))).await?).await };
+        let running = created.await;
+        self.agent.state.lock().is_founding = false;
+        let running = running?;
         if let Some(running) = &running {
             // Any earlier report is about the group that this one replaces.
             self.agent.state.lock().participation.forget_info();

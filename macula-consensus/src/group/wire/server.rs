@@ -195,15 +195,10 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
 
     /// Replies to a discovery request, including whether this node could found a group.
     fn answer_where(&self, from: NodeId) -> Reply {
-        let reply = self.agent.reply(Outcome::Done);
         let is_founder =
             self.agent.config.founding != Founding::Others || self.agent.config.founders_expected > 0;
-        let may_found = || {
-            is_founder
-                && !self.agent.leaves_founding_to(&from)
-                && self.agent.had_replica().is_ok_and(|had| !had)
-        };
-        let founds = reply.info.is_none() && self.agent.group_id().is_none() && may_found();
+        let founds = is_founder && !self.agent.leaves_founding_to(&from) && self.agent.is_candidate();
+        let reply = self.agent.reply(Outcome::Done);
         if founds && !self.agent.config.eligible && self.agent.env.peers.is_site(&from) {
             // The site may be about to found the group, and a random sample could miss it.
             self.agent.state.lock().prompted_by = Some(from);

@@ -30,7 +30,9 @@ use crate::node::wiring::groups::Groups;
 use crate::node::wiring::{anchors, first_seeds, network, segments};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
-pub(super) const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+const MULTICAST_JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for which a node that has been discovered, but not joined, delays the founding of a group.
+const NEARBY_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time within which the members of a mesh dial a seed that has restarted. A dial that gets no answer repeats its first
 /// packet after up to 3 s, and a crash takes about as long to be noticed.
 const REDIAL_TIME: Duration = Duration::from_secs(5);
@@ -284,6 +286,15 @@ impl Discovery {
     pub(crate) async fn wait_for_multicast(&self) {
         if self.nearby.is_awaited() {
             self.arrived_or_timeout(MULTICAST_JOIN_TIMEOUT).await;
+        }
+    }
+
+    /// Waits until multicast has had time to find any mesh, and this node has joined those that it has found.
+    #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
+    pub(crate) async fn wait_for_nearby_meshes(&self) {
+        sleep_until(self.started + MULTICAST_JOIN_TIMEOUT).await;
+        while !self.nearby.addrs().is_empty() && self.started.elapsed() < NEARBY_JOIN_TIMEOUT {
+            sleep_until(Instant::now() + ASSESSMENT_INTERVAL).await;
         }
     }
 

@@ -18,7 +18,6 @@ use macula_transport::{HangUp as _, TokioClock, Transport as _};
 use macula_trust::MeshFiles;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::StartError;
@@ -28,7 +27,7 @@ use crate::node::clock::{BootClock, DatedClock};
 use crate::node::core::{Core, PeerView, Platform, Streams, task};
 use crate::node::options::StartOptions;
 use crate::node::wiring::capture::Captures;
-use crate::node::wiring::discovery::{Discovery, MULTICAST_JOIN_TIMEOUT};
+use crate::node::wiring::discovery::Discovery;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::retained;
 use crate::node::wiring::site_classifier::SiteClassifier;
@@ -58,6 +57,28 @@ pub(crate) struct Groups {
     former_lease_time: Option<Duration>,
     /// Cancelled once this node no longer waits for the mesh of such a run.
     former_mesh_awaited: CancellationToken,
+    search: FounderSearch,
+}
+
+/// The time after its start in which a node uses a group, but founds none.
+#[derive(Clone)]
+struct FounderSearch {
+    uses_multicast: bool,
+    /// Time for which the leases of a founder without a disk may outlast it.
+    lease_time: Duration,
+    ended: CancellationToken,
+}
+
+impl FounderSearch {
+    /// Ends the search in due time. Never returns.
+    async fn run(&self, discovery: &Discovery) {
+        tokio::time::sleep(self.lease_time).await;
+        if self.uses_multicast {
+            discovery.wait_for_nearby_meshes().await;
+        }
+        self.ended.cancel();
+        std::future::pending::<()>().await;
+    }
 }
 
 impl Groups {
@@ -76,8 +97,18 @@ impl Groups {
         let sites =
             Arc::new(SiteClassifier::new(core.membership.clone(), core.peer_view.trust_store.clone()));
         let settings = settings(config, start_options, core.transport.local().id, data);
-        let is_diskless_founder = settings.founding == Founding::Alone && data.is_none();
-        let may_be_seed = is_diskless_founder && has_fixed_port(config);
+        let founds_alone = settings.founding == Founding::Alone;
+        let are_all_founders = founds_alone && config.bootstrap.multicast;
+        let may_be_seed = data.is_none() && founds_alone && has_fixed_port(config);
+        let may_succeed_founder = data.is_none() && (are_all_founders || settings.founders_expected > 1);
+        let search = FounderSearch {
+            uses_multicast: are_all_founders,
+            lease_time: if may_succeed_founder { settings.session_ttl } else { Duration::ZERO },
+            ended: CancellationToken::new(),
+        };
+        if !are_all_founders && !may_succeed_founder {
+            search.ended.cancel();
+        }
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
             store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
@@ -85,8 +116,8 @@ impl Groups {
                 view: core.peer_view.clone(),
                 sites: sites.clone(),
                 adapts_timing: config.platform.timing == GroupTiming::Auto,
-                may_have_forgotten: may_be_seed || is_diskless_founder && config.bootstrap.multicast,
-                search_end: config.bootstrap.multicast.then(|| Instant::now() + MULTICAST_JOIN_TIMEOUT),
+                may_have_forgotten: may_be_seed || may_succeed_founder,
+                search: search.clone(),
                 restoration,
                 mesh_files: data.map(|data| MeshFiles::of(data.path())),
             }),
@@ -120,6 +151,7 @@ impl Groups {
             founded_early,
             former_lease_time: may_be_seed.then_some(settings.session_ttl),
             former_mesh_awaited: CancellationToken::new(),
+            search,
         })
     }
 
@@ -142,7 +174,9 @@ impl Groups {
         let realms = self.founded_early.clone();
         let former_lease_time = self.former_lease_time;
         let awaited = self.former_mesh_awaited.clone();
+        let founder_search = self.search.clone();
         supervisor.spawn(task::COORDINATION, move |stop| {
+            let founder_search = founder_search.clone();
             let layer = layer.clone();
             let captures = captures.clone();
             let discovery = multicast.clone();
@@ -165,6 +199,7 @@ impl Groups {
                     () = layer.run(stop) => {}
                     () = ask_for_groups(&layer, &realms) => {}
                     () = captures.run() => {}
+                    () = founder_search.run(&discovery) => {}
                 }
             }
         })?;
@@ -294,8 +329,7 @@ struct GroupPeers {
     sites: Arc<SiteClassifier>,
     adapts_timing: bool,
     may_have_forgotten: bool,
-    /// The time by which multicast has found any mesh, even if another new node has answered first.
-    search_end: Option<Instant>,
+    search: FounderSearch,
     restoration: Option<Arc<Restoration>>,
     mesh_files: Option<MeshFiles>,
 }
@@ -378,7 +412,11 @@ impl Peers for GroupPeers {
     }
 
     fn is_searching(&self) -> bool {
-        self.search_end.is_some_and(|end| Instant::now() < end)
+        !self.search.ended.is_cancelled()
+    }
+
+    fn are_all_founders(&self) -> bool {
+        self.search.uses_multicast
     }
 
     fn may_have_forgotten(&self) -> bool {
