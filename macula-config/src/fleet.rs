@@ -22,17 +22,28 @@ use toml::de::{DeTable, DeValue};
 use crate::schema::key::raw;
 pub use crate::source::versioned::portable_line;
 use crate::source::{line_of, read_text};
-use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, ListenerSetting, Origin, Raw, RawConfig, Value};
+use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, Origin, Raw, Value};
 
 /// The keys that a site keeps to itself: its consent, and what would cut it off or rename it.
-const SITE_KEYS: [&str; 7] = [
+const SITE_KEYS: [&str; 6] = [
     "admin.remote",
-    "fleet.ignored_listeners",
     "forward.remote_additions",
     "node.isolated",
     "scope.enabled",
     "scope.name",
     "scope.name_from",
+];
+
+/// The key with which a site disregards the file's [listeners](is_listener).
+pub const KEEP_LISTENERS_KEY: &str = "fleet.keep_listeners";
+
+const LISTENER_KEYS: [&str; 6] = [
+    "gateway.http",
+    "gateway.http_tls",
+    "gateway.listeners",
+    "gateway.mqtt",
+    "gateway.mqtt_tls",
+    "gateway.mqtt_ws",
 ];
 
 /// The beginnings of the hashes that `mosquitto_passwd` writes.
@@ -93,17 +104,9 @@ pub fn is_site_only(key: &str) -> bool {
     SITE_KEYS.contains(&key)
 }
 
-/// Returns whether a site with this `config` disregards the TOML `value` that a fleet file gives `key`.
-pub fn is_ignored(config: &Config, key: &str, value: &str) -> bool {
-    let ignored = &config.fleet.ignored_listeners;
-    if ignored.is_empty() {
-        return false;
-    }
-    let assigned = RawConfig::new().text("", &format!("{key} = {value}")).build();
-    let listeners = assigned.map(|assigned| assigned.gateway.all_listeners()).unwrap_or_default();
-    let is_listed =
-        |new: &ListenerSetting| ignored.iter().any(|it| it.kind == new.kind && it.addr == new.addr);
-    !listeners.is_empty() && listeners.iter().all(is_listed)
+/// Returns whether `key` opens listeners of the gateway.
+pub fn is_listener(key: &str) -> bool {
+    LISTENER_KEYS.contains(&key)
 }
 
 /// Returns whether a password is given as its hash.

@@ -34,7 +34,7 @@ const ACCESS: [&str; 26] = [
     "admin.remote",
     "admin.site_metrics",
     "bootstrap.multicast",
-    "fleet.ignored_listeners",
+    "fleet.keep_listeners",
     "forward.remote_additions",
     "forward.services",
     "gateway.anonymous",

@@ -802,9 +802,9 @@ schema! {
         /// its oldest messages, so that no site can hold up the messages for the others.
         sites_may_refuse: bool = Kind::Flag, Some("true"), Change::Live;
 
-        /// Listeners of the fleet file that this site does not open, such as `mqtt 0.0.0.0:1883`. It keeps its own value of a key
-        /// that has only such listeners. `fleet join` sets this for a board that has listeners of its own.
-        ignored_listeners: Vec<ListenerSetting> = list(rule::LISTENER, 0, 64), Some(""), Change::Live;
+        /// Whether this site keeps its own gateway listeners, and ignores those of the fleet file. `fleet join` sets this for a
+        /// board that has any. The fleet file can turn it off.
+        keep_listeners: bool = Kind::Flag, Some("false"), Change::Live;
     }
 }
 

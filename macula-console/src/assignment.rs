@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use macula::Node;
-use macula::config::fleet::{is_ignored, is_site_only};
+use macula::config::fleet::{KEEP_LISTENERS_KEY, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin};
 use macula::data_dir::upgrade;
 use serde::{Deserialize, Serialize};
@@ -194,12 +194,23 @@ impl Record {
                 .get_config_at_next_start(key)
                 .is_ok_and(|entry| entry.value.to_string() == **text)
         };
-        let config = node.operator().config();
+        let keeps_listeners = self.keeps_listeners(node);
         let (ignored, wanted): (Vec<_>, Vec<_>) =
-            self.settings.iter().partition(|(key, text)| is_ignored(&config, key, text));
+            self.settings.iter().partition(|(key, _)| keeps_listeners && is_listener(key));
         let removed = self.removed_keys.iter().chain(ignored.into_iter().map(|(key, _)| key));
         let removals = ConfigEdit::unset(removed.filter(|key| is_saved(node, key)));
         ConfigEdit::save(wanted.into_iter().filter(differs)).and(removals)
+    }
+
+    /// Returns the value that `fleet.keep_listeners` has once these settings are in force.
+    fn keeps_listeners(&self, node: &Node) -> bool {
+        if let Some(value) = self.settings.get(KEEP_LISTENERS_KEY) {
+            return value == "true";
+        }
+        // The file's value was saved because it differed from the site's own.
+        let reverts = self.removed_keys.iter().any(|key| key == KEEP_LISTENERS_KEY)
+            && is_saved(node, KEEP_LISTENERS_KEY);
+        node.operator().config().fleet.keep_listeners != reverts
     }
 
     fn needs_restart(&self, node: &Node) -> bool {

@@ -67,8 +67,10 @@ pub(crate) fn with_installed_manual(text: &str) -> String {
 
 /// Runs `systemctl` with a `verb` such as `stop` on the service.
 pub(crate) fn control(verb: &str) -> Result<(), CliError> {
+    // A session of its own protects it from a terminal that hangs up.
+    let mut systemctl = Command::new("setsid");
     let status =
-        Command::new("systemctl").args([verb, "macula"]).status().map_err(CliError::io("systemctl"))?;
+        systemctl.args(["--wait", "systemctl", verb, "macula"]).status().map_err(CliError::io("setsid"))?;
     if status.success() {
         return Ok(());
     }

@@ -7,7 +7,7 @@ const MARKER: &str = "#!0.5.0 ";
 
 /// The keys that release 0.4.0 lacks.
 const NEW_KEYS: [&str; 4] = [
-    "fleet.ignored_listeners",
+    "fleet.keep_listeners",
     "fleet.sites_may_refuse",
     "gateway.ignore_unknown_users",
     "supervision.partial_start",

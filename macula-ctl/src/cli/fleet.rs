@@ -118,6 +118,9 @@ pub(crate) struct FleetJoin {
     /// User at mosquitto who may read all topics. The password is prompted for, or read from stdin
     #[arg(long, value_name = "NAME", requires = "mosquitto")]
     pub(crate) user: Option<String>,
+    /// Address of mosquitto [default: its first MQTT listener without TLS]
+    #[arg(long, value_name = "HOST:PORT", requires = "mosquitto")]
+    pub(crate) broker: Option<String>,
     /// Join even if the board's access rules, bridges or other members stop working
     #[arg(long)]
     pub(crate) force: bool,

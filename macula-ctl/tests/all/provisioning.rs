@@ -389,13 +389,16 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
 }
 
 #[test]
-fn a_broker_keeps_its_listeners_until_the_fleet_file_names_others() {
+fn a_broker_keeps_its_listeners_unless_the_fleet_file_takes_them_over() {
     let user = User::with_relaxed_timing();
     let _server = server(&user, "init");
     let config = user.home().join("macula.toml");
     fs::write(&config, "node.data_dir = 'own'\ngateway.listeners = ['mqtt 127.0.0.1:0 password']\n").unwrap();
     (0..2).for_each(|_| drop(succeeds(&user, "join site.toml --config macula.toml")));
     fs::copy(config, user.home().join("site.toml")).unwrap();
+    let changed = format!("{FILE}[site.home]\ngateway.mqtt = '{}'\n", macula_testkit::reserve_addr());
+    write(&user, &changed);
+    succeeds(&user, "apply");
     let _home = board(&user, "home", "home");
     wait_for_settings(&user, &[("current", 1)]);
     let listeners = || user.json(&["--node", "home", "status"])["doors"].as_array().unwrap().len();
@@ -403,13 +406,40 @@ fn a_broker_keeps_its_listeners_until_the_fleet_file_names_others() {
     let own = user.json(&["--node", "home", "status"])["doors"][0]["addr"].clone();
     assert_ne!(Device::connect(own.as_str().unwrap(), "stranger", None).1, 0);
 
-    write(&user, &format!("{FILE}[site.home]\ngateway.mqtt = '{}'", macula_testkit::reserve_addr()));
+    write(&user, &format!("{changed}fleet.keep_listeners = false"));
     succeeds(&user, "apply");
     wait_until("the fleet's listener opens", || listeners() == 2);
     write(&user, FILE);
     succeeds(&user, "apply");
     wait_until("it closes again", || listeners() == 1);
     wait_for_settings(&user, &[("current", 1)]);
+}
+
+#[test]
+fn a_broker_that_changes_its_name_before_it_has_joined_keeps_its_latest_values() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init --approval");
+    let [image, config] = ["site.toml", "macula.toml"].map(|name| user.home().join(name));
+    let ticket = fs::read(&image).unwrap();
+    let device = || Device::connect(&mqtt(&user, "home"), "meter", None).0;
+    fs::write(&image, "node.data_dir = 'own'\ngateway.mqtt = '127.0.0.1:0'\n").unwrap();
+    let home = board(&user, "home", "raspberrypi");
+    device().retain("meter/a", "stale");
+    stop(&user, "home", home);
+    fs::rename(&image, &config).unwrap();
+    fs::write(&image, ticket).unwrap();
+    succeeds(&user, "join site.toml --config macula.toml");
+    fs::copy(config, image).unwrap();
+
+    let home = board(&user, "home", "raspberrypi");
+    device().retain("meter/a", "latest");
+    device().retain("meter/b", "latest");
+    stop(&user, "home", home);
+    let _home = board(&user, "home", "home");
+    user.wait_for(&["fleet", "waiting"], "the request", |waiting| waiting.to_string().contains(r#""home""#));
+    succeeds(&user, "approve home");
+    let has_both = |values: &Value| values.to_string().matches("latest").count() == 2;
+    user.wait_for(&["retained", "sites/home/#"], "the values", has_both);
 }
 
 #[test]

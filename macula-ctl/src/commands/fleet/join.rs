@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use macula::config::fleet::portable_line;
+use macula::config::fleet::{KEEP_LISTENERS_KEY, is_listener, portable_line};
 use macula::config::{Anonymous, Config, Entry, Origin, RawConfig, Value, saved};
 use macula::data_dir::{BaseDirs, DataDir, file};
 use macula_console::api::{Health, Log};
@@ -19,21 +19,13 @@ use crate::client::Client;
 use crate::commands::import;
 use crate::commands::start::misconfigured;
 use crate::error::{CliError, Kind};
+use crate::signals::Signals;
+use crate::sys::signal::SignalKind;
 use crate::{output, service, sys};
 
 const HEADER: &str = "# The fleet's site.toml, combined with this board's own settings. Its ticket is a secret.\n\
                       # A line that begins with `#!` and a release takes effect from that release on.\n\n";
 
-const LISTENER_KEYS: [&str; 6] = [
-    "gateway.http",
-    "gateway.http_tls",
-    "gateway.listeners",
-    "gateway.mqtt",
-    "gateway.mqtt_tls",
-    "gateway.mqtt_ws",
-];
-
-const IGNORED_LISTENERS_KEY: &str = "fleet.ignored_listeners";
 const USERS_KEY: &str = "gateway.users_file";
 const UNKNOWN_USERS_KEY: &str = "gateway.ignore_unknown_users";
 
@@ -43,7 +35,7 @@ const BRIDGES_LOST: &str =
     "its bridges and links carry nothing until their local topics in links.toml begin with `sites/NAME/`";
 
 /// Maximum time for which the command waits for the service to join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The node that is to become a site.
@@ -72,7 +64,7 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
     let import = args.mosquitto.as_deref().map(|file| import_args(args, file, &board)).transpose()?;
     let mut losses = board.losses(&site);
     let is_service = service::uses(&args.config);
-    if is_service && has_logs().await {
+    if is_service && !is_prepared(&args.config) && has_logs().await {
         losses.push("its logs are set aside, because a fleet keeps logs and the history at its servers");
     }
     if let Some(extras) = import.as_ref().map(import::preview).transpose()? {
@@ -86,6 +78,8 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
         return Err(CliError::Local { kind: Kind::InUse, message, hint: Some(hint.into()) });
     }
 
+    // The terminal may be that of an SSH session through the service, which ends now.
+    let _hangups = Signals::of([SignalKind::hangup()])?;
     if is_service {
         service::control("stop")?;
     }
@@ -106,36 +100,46 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
         );
         lines.extend(overridden.iter().map(|line| format!("  {line}")));
     }
+    if Board::read(&args.config)?.effective.fleet.keep_listeners {
+        lines.push(format!(
+            "the board keeps its listeners, unless the fleet file sets {KEEP_LISTENERS_KEY} = false"
+        ));
+    }
     let obstacle = if is_service { obstacle().await } else { None };
-    lines.push(match &obstacle {
-        Some(obstacle) => format!("the board has not joined yet: {obstacle}"),
-        None if is_service => "the board is joining the fleet".into(),
-        None => "start the node to join the fleet".into(),
-    });
+    lines.push(
+        match &obstacle {
+            Some(_) => "the board serves its devices, and keeps trying to join",
+            None if is_service => "the board is joining the fleet",
+            None => "start the node to join the fleet",
+        }
+        .into(),
+    );
     if import.is_some() {
         lines.push(
             "  next: `sudo systemctl disable --now mosquitto`, whose ports the node then takes over".into(),
         );
     }
-    let config = args.config.display().to_string();
     let document =
-        json!({ "config": config, "warnings": losses, "overridden": overridden, "obstacle": obstacle });
-    output::done(&document, &lines.join("\n"))
+        json!({ "config": args.config.display().to_string(), "warnings": losses, "overridden": overridden });
+    output::done(&document, &lines.join("\n"))?;
+    obstacle.map_or(Ok(()), Err)
 }
 
 /// Waits briefly for the service to join. If it does not, returns its reason and advice.
-async fn obstacle() -> Option<String> {
+async fn obstacle() -> Option<CliError> {
     let client = Client::new(service::SOCKET.into());
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut obstacle = "the service does not answer; see `journalctl -u macula -e`".to_owned();
+    let mut message = "the service does not answer".to_owned();
+    let mut advice = "`journalctl -u macula -e` shows its log".to_owned();
     while Instant::now() < deadline {
         sleep(JOIN_INTERVAL).await;
         // The node restarts once it has its certificate.
         let Ok(health) = client.get::<Health>("/v1/health").await else { continue };
         let check = health.checks.into_iter().find(|check| check.name == "mesh")?;
-        obstacle = format!("{}\n  {}", check.message, check.mend?);
+        message = check.message;
+        advice = check.mend?;
     }
-    Some(obstacle)
+    Some(CliError::Local { kind: Kind::Unreachable, message, hint: Some(advice) })
 }
 
 /// Returns whether the service is running, and has a log.
@@ -151,7 +155,7 @@ fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMos
             "pass such a file to `--config`",
         ));
     };
-    if !args.force && fs::read_to_string(&args.config).is_ok_and(|text| text.starts_with(HEADER)) {
+    if !args.force && is_prepared(&args.config) {
         let hint = "omit `--mosquitto` to keep its users and values, or add `--force` to import them again";
         return Err(CliError::usage("this board has been prepared for a fleet already", hint));
     }
@@ -162,7 +166,7 @@ fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMos
         force: args.force || board.effective.gateway.all_listeners().is_empty() && !board.has("users"),
         map_path: Vec::new(),
         retained: true,
-        broker: None,
+        broker: args.broker.clone(),
         user: args.user.clone(),
         retained_prefix: Vec::new(),
     })
@@ -186,12 +190,15 @@ async fn convert(
     let mut text = HEADER.to_owned();
     let mut overridden = Vec::new();
     let mut stale_keys = Vec::new();
-    let has_listeners = !board.effective.gateway.all_listeners().is_empty();
+    let has_listeners = board.has_own_listeners();
     for ((own, effective), fleet) in
         board.config.entries().into_iter().zip(board.effective.entries()).zip(site.entries())
     {
         let key = own.key.name;
-        if has_listeners && LISTENER_KEYS.contains(&key) {
+        if has_listeners && key == KEEP_LISTENERS_KEY {
+            continue;
+        }
+        if has_listeners && is_listener(key) {
             if effective.origin != Origin::Default && effective.value != Value::Unset {
                 text += &portable_line(key, &effective.value.to_string());
             }
@@ -218,10 +225,8 @@ async fn convert(
         }
     }
     // The fleet's listeners could collide with the board's, or admit the clients that those refuse.
-    let ignored = site.gateway.all_listeners().into_iter().map(|it| format!("{} {}", it.kind, it.addr));
-    let ignored: Vec<String> = ignored.collect();
-    if has_listeners && !ignored.is_empty() {
-        text += &portable_line(IGNORED_LISTENERS_KEY, &Value::List(ignored).to_string());
+    if has_listeners {
+        text += &portable_line(KEEP_LISTENERS_KEY, "true");
     }
     // Devices often send a default user name, which would start to count once the fleet adds its users.
     if has_listeners && board.ignores_credentials() && !text.contains(UNKNOWN_USERS_KEY) {
@@ -245,6 +250,11 @@ async fn convert(
     Ok(overridden)
 }
 
+/// Returns whether this command has written `config_file`.
+fn is_prepared(config_file: &Path) -> bool {
+    fs::read_to_string(config_file).is_ok_and(|text| text.starts_with(HEADER))
+}
+
 fn is_in_file(entry: &Entry) -> bool {
     matches!(entry.origin, Origin::File { .. })
 }
@@ -252,7 +262,7 @@ fn is_in_file(entry: &Entry) -> bool {
 /// Returns whether a setting of the board only suits its life outside the fleet.
 fn is_obsolete(entry: &Entry, config: &Config) -> bool {
     let key = entry.key.name;
-    matches!(key, "node.id" | "scope.name" | IGNORED_LISTENERS_KEY)
+    matches!(key, "node.id" | "scope.name")
         || key.starts_with("bootstrap.")
         || key == "node.address" && config.node.address.ip().is_loopback()
 }
@@ -265,6 +275,13 @@ impl Board {
             .data_dir(&config)
             .map_err(|error| CliError::start(error.to_string(), None, false))?;
         Ok(Self { effective: saved::preview(&config), config, data_dir })
+    }
+
+    /// Returns whether the board has listeners that are not those of an earlier `site.toml`.
+    fn has_own_listeners(&self) -> bool {
+        let config = &self.effective;
+        let is_from_image = config.bootstrap.enrol_in_background && !config.fleet.keep_listeners;
+        !config.gateway.all_listeners().is_empty() && !is_from_image
     }
 
     fn has(&self, entry: &str) -> bool {

@@ -93,7 +93,7 @@ impl ScopeFile {
                 current.members.clear();
                 current.known_members.clear();
             }
-            if written.layout.as_ref().is_some_and(|it| it.prefix != written.prefix) {
+            if written.layout.as_ref().map_or("", |it| &it.prefix) != written.prefix {
                 current.interim_prefixes.push(written.prefix.clone());
             }
             current.former_prefix.clone_from(&written.prefix);
