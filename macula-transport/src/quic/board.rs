@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use macula_proto::{NodeId, wire};
 
+use crate::Refusal;
+
 const HOST_NAME_CHARS_MAX: usize = 32;
 
 /// The machine on which a node runs, as its hello describes it.
@@ -46,6 +48,20 @@ pub enum BoardVerdict {
     Admit,
     /// The process is refused with [`Refusal::Cloned`](crate::Refusal::Cloned).
     Refuse,
+    /// The process is refused for now, because the board from which it was copied may be about to connect.
+    Defer,
+}
+
+impl BoardVerdict {
+    pub(super) fn refusal(self) -> Option<Refusal> {
+        match self {
+            Self::Undecided | Self::Admit => None,
+            Self::Refuse => Some(Refusal::Cloned),
+            Self::Defer => {
+                Some(Refusal::Policy("this card has moved, and waits briefly for its former board".into()))
+            }
+        }
+    }
 }
 
 /// A function that decides about arrivals. It must not block.

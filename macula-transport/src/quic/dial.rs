@@ -15,7 +15,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::attempt::{Attempt, failure, since};
-use super::board::BoardVerdict;
 use super::certificate::{key_and_subject, peer_chain};
 use super::codes::ABANDONED;
 use super::hello::{HelloError, initiate_hello};
@@ -233,9 +232,9 @@ impl Inner {
         let begun = Instant::now();
         match initiate_hello(&connection, &me, &self.credentials.identity(), id).await {
             Ok(peer) => {
-                if self.judge(id, &peer, dialled, None) == BoardVerdict::Refuse {
-                    connection.close(Refusal::Cloned.close_code(), Refusal::Cloned.reason_text().as_bytes());
-                    return Err(self.hello_failed(HelloError::Refusing(Refusal::Cloned), id, addr, begun));
+                if let Some(refusal) = self.judge(id, &peer, dialled, None).refusal() {
+                    connection.close(refusal.close_code(), refusal.reason_text().as_bytes());
+                    return Err(self.hello_failed(HelloError::Refusing(refusal), id, addr, begun));
                 }
                 // Record the address that worked, even if the peer does not advertise it. A punched hole is
                 // not worth recording, since it closes with the connection.

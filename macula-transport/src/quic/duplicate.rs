@@ -175,8 +175,8 @@ impl Inner {
             _ => None,
         };
         let verdict = self.judge(peer, theirs, from, rival.as_ref().map(|rival| &rival.peer.board));
-        if verdict == BoardVerdict::Refuse {
-            return Err(Refusal::Cloned);
+        if let Some(refusal) = verdict.refusal() {
+            return Err(refusal);
         }
         let Some(other) = rival.filter(|_| verdict == BoardVerdict::Undecided) else { return Ok(()) };
         let at = other.real_remote();

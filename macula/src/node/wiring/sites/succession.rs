@@ -4,7 +4,7 @@
 //! |---|---|
 //! | while the site's board responds | a clone, and stays refused while that board is off |
 //! | on other hardware and under a host name that the site's board has not taken, if sites are named after theirs | a clone |
-//! | otherwise, on other hardware | the site's card, which has moved |
+//! | otherwise, on other hardware | the site's card, which has moved, unless the site's board connects within [`MOVE_DELAY`] |
 //! | again after its card had moved | the original, and its successors are clones |
 
 use std::net::IpAddr;
@@ -21,6 +21,9 @@ const BOARDS_MAX: usize = 32;
 
 /// Time for which a clone is reported after its last attempt. A running one tries at least once a minute.
 const REPORTED_FOR: Duration = Duration::from_mins(3);
+
+/// Time for which a moved card is refused. Its original may only have lost its connection, or this node may have just started.
+const MOVE_DELAY: Duration = Duration::from_secs(15);
 
 /// A board that has a site's key, but is not the site's board.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +55,9 @@ pub(crate) struct Succession {
     boards: Vec<Epoch>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     clones: Vec<Epoch>,
+    /// The first attempt of a card that seems to have moved.
+    #[serde(skip)]
+    moving_since: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +94,7 @@ impl Succession {
         now: Timestamp,
         date: UnixMillis,
     ) -> (BoardVerdict, Option<Change>) {
+        let moving_since = self.moving_since.take();
         let host_name = board.host_name.clone();
         let arrived = Epoch {
             id: board.epoch(),
@@ -99,6 +106,7 @@ impl Succession {
             attempted: Some(now),
         };
         if arrived.id.is_none() && self.is_clones_address(address) {
+            self.moving_since = moving_since;
             return (BoardVerdict::Refuse, None);
         }
         if arrived.id.is_none() || rival.is_some_and(|rival| rival.epoch() == arrived.id) {
@@ -113,6 +121,7 @@ impl Succession {
             .copied()
             .find(|id| is_in(&self.boards, *id).or(is_in(&self.clones, *id)).is_some());
         if newest_known.is_some_and(|id| is_in(&self.clones, id).is_some()) {
+            self.moving_since = moving_since;
             return (BoardVerdict::Refuse, self.note_clone(arrived));
         }
         let source = newest_known.and_then(|id| is_in(&self.boards, id));
@@ -134,6 +143,11 @@ impl Succession {
             return (BoardVerdict::Undecided, self.note_clone(Epoch { id: None, ..arrived }));
         }
         let change = if self.boards.is_empty() { Change::Recorded } else { Change::Moved };
+        let moving_since = moving_since.unwrap_or(now);
+        if change == Change::Moved && now.since(moving_since) < MOVE_DELAY {
+            self.moving_since = Some(moving_since);
+            return (BoardVerdict::Defer, None);
+        }
         // A board from which this one was copied may yet return.
         for id in board.lineage.iter().copied().filter(|id| Some(*id) != arrived.id) {
             if is_in(&self.boards, id).is_none() && is_in(&self.clones, id).is_none() {
@@ -276,7 +290,7 @@ impl std::fmt::Display for ClonedBoard {
 
 #[cfg(test)]
 mod tests {
-    use macula_transport::BoardVerdict::{Admit, Refuse, Undecided};
+    use macula_transport::BoardVerdict::{Admit, Defer, Refuse, Undecided};
 
     use super::*;
 
@@ -293,11 +307,24 @@ mod tests {
     /// Returns the verdict on each board and its rival, and the number of clones that are then reported.
     fn replay(arrivals: &[(&Board, Option<&Board>)]) -> (Vec<BoardVerdict>, usize) {
         let mut site = Succession::default();
-        let verdicts = arrivals
-            .iter()
-            .map(|(board, rival)| site.judge(board, None, *rival, NOW, UnixMillis(1)).0)
-            .collect();
-        (verdicts, site.active_clones(NOW).len())
+        let mut now = NOW;
+        let mut judge = |board, rival| loop {
+            match site.judge(board, None, rival, now, UnixMillis(1)).0 {
+                Defer => now = now + MOVE_DELAY,
+                verdict => break verdict,
+            }
+        };
+        let verdicts = arrivals.iter().map(|(board, rival)| judge(board, *rival)).collect();
+        (verdicts, site.active_clones(now).len())
+    }
+
+    #[test]
+    fn a_clone_that_connects_just_before_its_original_is_never_admitted() {
+        let [van, clone] = [board(&[1], 1, "van"), board(&[1, 2], 2, "van")];
+        let mut site = Succession::default();
+        let arrivals = [(&van, None), (&clone, None), (&van, None), (&clone, Some(&van))];
+        let verdicts = arrivals.map(|(board, rival)| site.judge(board, None, rival, NOW, UnixMillis(1)).0);
+        assert_eq!(verdicts, [Admit, Defer, Admit, Refuse]);
     }
 
     #[test]
