@@ -1,6 +1,7 @@
 //! The MQTT handshake, from the first byte to CONNACK.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_gateway_core::client::Client;
 use macula_gateway_core::client_log::Claimed;
@@ -88,7 +89,12 @@ pub(super) async fn open(
     attached.taken_over().await;
     attached.resumed().await;
     if hub.stop.is_cancelled() {
-        // The store may have closed meanwhile, and would not keep a new session.
+        // The store may have closed meanwhile, and would not keep a new session. If it does, the client would later be told
+        // that its session is present, and would not subscribe.
+        if !resumed.was_there {
+            attached.drop_will();
+            attached.expire_after(Duration::ZERO);
+        }
         let fault = Fault { reason: Reason::ServerUnavailable, why: "the gateway is shutting down" };
         return refuse(transport, version, fault, takes_reasons).await;
     }
