@@ -11,7 +11,7 @@ use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::SessionError;
 use super::barrier::MARK_BYTES;
@@ -19,10 +19,14 @@ use super::batch::Batch;
 use super::transit::TransitMeter;
 use crate::access::ReadRights;
 use crate::attached::{Arrival, IncomingStream};
-use crate::message::{Content, reduce_lifetime};
+use crate::message::{Content, reduce_lifetime, topic_of};
 use crate::service::Shared;
 use crate::store::{Ledger, Origin, Reader, ReaderId, Tally, hash_id};
 use crate::{DropReason, unclaimed};
+
+/// Time from the start of a stream in which this node may still learn that its site has a new name.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(30);
+const RENAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Receiver<'a> {
     shared: &'a Shared,
@@ -32,6 +36,7 @@ pub(super) struct Receiver<'a> {
     /// `from`, in the encoding stored in each entry.
     from_bytes: Bytes,
     open: wire::DurableOpen,
+    opened_at: Instant,
     /// Whether the peer had the subscription before this node, and may therefore pass on other nodes' messages.
     is_predecessor: bool,
     is_proxy: bool,
@@ -66,7 +71,7 @@ pub(crate) async fn receive(
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
     let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
-    let opened_at = Instant::now();
+    let opened_at = receiver.opened_at;
     let has_room = async {
         if receiver.is_proxy {
             shared.await_assignment().await;
@@ -133,6 +138,7 @@ impl<'a> Receiver<'a> {
             from,
             from_bytes,
             open,
+            opened_at: Instant::now(),
             is_predecessor,
             is_proxy,
             may_join_scope: shared.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
@@ -253,6 +259,7 @@ impl<'a> Receiver<'a> {
         while let Some((batch, sent)) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             let last = entries.last().map(|entry| entry.ordinal);
+            self.await_own_name(&entries).await;
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             if let Some(delay) = sent.map(|sent| transit.measure(sent, Instant::now())) {
                 entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
@@ -293,6 +300,7 @@ impl<'a> Receiver<'a> {
             let Some((ordinal, send)) = entries.last().map(|it| it.ordinal).zip(senders.last()) else {
                 continue;
             };
+            self.await_own_name(&entries).await;
             if self.adoption_version() != invited || !self.store_entries(entries)? {
                 return Ok(());
             }
@@ -306,6 +314,24 @@ impl<'a> Receiver<'a> {
             let tally = new_tally.map(Tally::to_bytes).unwrap_or_default();
             let receipt = wire::AttachedEntry { stream: stream.id, ordinal, tally, ..Default::default() };
             send(&wire::AttachedEntries { entries: vec![receipt], sequence: 0 }.encode_to_vec());
+        }
+    }
+
+    /// Waits while `entries` are for a site whose name this node does not know as its own. A backlog can arrive ahead of the
+    /// certificate with that name, and would be set aside as unclaimed.
+    async fn await_own_name(&self, entries: &[wire::DurableEntry]) {
+        let Some(scope) = &self.shared.matcher.boundary.0 else { return };
+        let root = scope.prefix().as_str().trim_end_matches(|it| it != '.');
+        let is_for_other_name = |topic: &str| {
+            topic.starts_with(root)
+                && scope.local_stored_name(topic).is_none()
+                && !self.patterns.lock().0.iter().any(|pattern| matches(pattern, topic))
+                && self.shared.store.ledger().renames.aliases(topic).is_empty()
+        };
+        while self.opened_at.elapsed() < RENAME_TIMEOUT
+            && entries.iter().filter_map(|entry| topic_of(&entry.message)).any(is_for_other_name)
+        {
+            sleep(RENAME_POLL_INTERVAL).await;
         }
     }
 

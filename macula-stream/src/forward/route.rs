@@ -172,13 +172,13 @@ impl Route {
 
     /// Returns whether a predecessor's backlog must reach the subscription first, because its messages are older.
     pub(super) fn must_wait(&self, shared: &Shared, ledger: &Ledger) -> bool {
-        self.open.predecessor == 0
-            && ledger.readers().any(|(_, reader)| {
-                reader.destination.is_closed
-                    && reader.destination.target() == Some((self.node, self.open.subscription))
-                    && !reader.is_drained()
-                    && shared.authorizer.check_subscription(&reader.destination).is_ok()
-            })
+        ledger.readers().any(|(id, reader)| {
+            (self.open.predecessor == 0 || id < self.reader)
+                && reader.destination.is_closed
+                && reader.destination.target() == Some((self.node, self.open.subscription))
+                && !reader.is_drained()
+                && shared.authorizer.check_subscription(&reader.destination).is_ok()
+        })
     }
 
     fn wants_inherited(&self, shared: &Shared, topic: &Name) -> bool {

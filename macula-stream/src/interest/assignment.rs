@@ -10,10 +10,11 @@ use macula_proto::{Access, Action, Name, NodeId, Realm};
 
 use super::announcement::Announcement;
 use super::directives::{Directives, directive};
+use super::table::Table;
 use crate::DurableError;
 use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::service::Shared;
-use crate::store::{Destination, node_key};
+use crate::store::{Destination, Ledger, Reader, node_key};
 use crate::unclaimed::COLLECTION_SECS;
 
 impl Shared {
@@ -29,15 +30,57 @@ impl Shared {
             self.authorizer.check_operator(self.me, realm)?;
         }
         self.update(|table, ledger| {
-            let assign = |destination: &Destination| DurableOrder {
+            let found = self.named(ledger, realm, owner, name)?;
+            let mut subscriptions: Vec<_> = found.iter().map(|(_, it)| (owner, it.subscription)).collect();
+            if name.as_str() == GATEWAY_SUBSCRIPTION {
+                let patterns: Vec<_> =
+                    found.iter().flat_map(|(_, it)| it.definition.patterns.clone()).collect();
+                subscriptions.extend(self.settle_predecessors(table, ledger, realm, owner, &patterns));
+            }
+            let assign = |(owner, subscription): (NodeId, u64)| DurableOrder {
                 successor: node_key(successor.as_bytes()),
                 owner_version: table.get(&successor).map_or(0, |announcement| announcement.list.version),
-                ..directive(DurableAction::Assign, &owner, destination.subscription)
+                ..directive(DurableAction::Assign, &owner, subscription)
             };
-            let found = self.named(ledger, realm, owner, name)?;
-            let directives: Vec<DurableOrder> = found.into_iter().map(|(_, it)| assign(it)).collect();
+            subscriptions.retain(|(of, _)| *of == owner || *of != successor);
+            let directives: Vec<DurableOrder> = subscriptions.into_iter().map(assign).collect();
             self.issue(table, ledger, &directives)
         })
+    }
+
+    /// Returns the proxies that were assigned to `board`, and that it has yet to adopt. Empties the backlogs of the retired ones
+    /// that it has copied with its `patterns`, because its own successor would get them again after newer messages.
+    fn settle_predecessors(
+        &self,
+        table: &Table,
+        ledger: &mut Ledger,
+        realm: &Realm,
+        board: NodeId,
+        patterns: &[String],
+    ) -> Vec<(NodeId, u64)> {
+        let directives = Directives::of(self, table);
+        let orders = table.get(&board).map_or(&[][..], |announcement| &announcement.list.orders);
+        let mut pending = Vec::new();
+        let mut copied = Vec::new();
+        for (id, Reader { destination, tail, .. }) in ledger.readers() {
+            let is_proxy = destination.definition.is_proxy() && !destination.is_inherited();
+            let Some(old) = destination.remote_owner().filter(|_| is_proxy) else { continue };
+            if directives.assignment(old, destination.subscription, destination, board).is_none() {
+                continue;
+            }
+            let key = node_key(old.as_bytes());
+            let is_copied = orders.iter().any(|it| it.action() == DurableAction::Adopt && it.owner == key)
+                && destination.definition.patterns.iter().all(|pattern| patterns.contains(pattern));
+            if is_copied && self.is_barred(realm, old) {
+                copied.push((id, *tail));
+            } else if !is_copied && !destination.is_closed {
+                pending.push((old, destination.subscription));
+            }
+        }
+        for (id, tail) in copied {
+            ledger.advance(id, tail, 0);
+        }
+        pending
     }
 
     /// Checks that this node is an operator, or that the subscription is assigned to it.
@@ -82,8 +125,11 @@ impl Shared {
     /// Returns whether this node is a site and `owner` cannot return. The backlog of its proxy is then moved instead of
     /// copied, so that clients which subscribe later can still claim their messages.
     pub(super) fn may_replace(&self, realm: &Realm, owner: NodeId) -> bool {
-        let access = Access { peer: owner, realm, action: Action::Enter };
-        self.matcher.boundary.0.is_some() && owner != self.me && self.gate.check_further(access).is_err()
+        self.matcher.boundary.0.is_some() && owner != self.me && self.is_barred(realm, owner)
+    }
+
+    fn is_barred(&self, realm: &Realm, peer: NodeId) -> bool {
+        self.gate.check_further(Access { peer, realm, action: Action::Enter }).is_err()
     }
 
     /// Returns the subscriptions that are assigned to this node and have not moved yet.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula_proto::Realm;
 use macula_pubsub::{Scope, ScopeRules};
-use macula_stream::{DropReason, DurableError, GATEWAY_SUBSCRIPTION, Parked};
+use macula_stream::{DropReason, DurableError, GATEWAY_SUBSCRIPTION, Parked, RenamedSite};
 use macula_testkit::wait_until;
 use tokio::time::sleep;
 
@@ -216,4 +216,64 @@ async fn a_new_board_collects_for_the_old_one_s_clients_until_the_expiry() {
     assert_eq!(next(&mut sessions).await, "sites.van.valve", "the lamp has had its commands");
     sleep(Duration::from_hours(1)).await;
     assert!(!new.is_replacement(&realm) && new.losses().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_older_card_gets_a_backlog_that_arrives_ahead_of_its_sites_new_name() {
+    let realm = Realm::default();
+    let named = |name| {
+        let mut rules = ScopeRules::default();
+        rules.import = vec!["#".parse().unwrap()];
+        let scope = Scope::new(Realm::default(), &"sites".parse().unwrap(), name, rules).unwrap();
+        scope.meet(id(OLD));
+        Some(Arc::new(scope))
+    };
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(SITE);
+    let mut cards = Vec::new();
+    for name in ["van", "bus"] {
+        mesh.scope = named(name);
+        let pattern = format!("sites.{name}.lamp").parse().unwrap();
+        rebuild(&mut mesh, OLD).await.set_proxy_patterns(&realm, &[pattern]).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        cards.push(mesh.disks[&OLD].after_power_cut(&mut mesh.rng));
+        mesh.cut_power(OLD).await;
+    }
+    publish(&server, "sites.bus.lamp", "on").await.unwrap();
+
+    mesh.disks.insert(OLD, cards.remove(0));
+    mesh.scope = named("van");
+    let clone = rebuild(&mut mesh, OLD).await;
+    let mut sessions = clone.attach_proxy(&realm).unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let mut site = RenamedSite::default();
+    site.nodes = vec![id(OLD)];
+    site.prefixes = ["sites.bus", "sites.van"].map(|it| it.parse().unwrap()).into();
+    clone.set_renamed_sites(vec![site]);
+    assert_eq!(next(&mut sessions).await, "on");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_third_board_gets_the_backlog_that_the_second_had_yet_to_take_over() {
+    const THIRD: u16 = 4;
+    let realm = Realm::default();
+    let name = GATEWAY_SUBSCRIPTION.parse().unwrap();
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(SITE);
+    let mut board = None;
+    for (number, command) in [(OLD, "first"), (NEW, "second"), (THIRD, "third")] {
+        let started = rebuild(&mut mesh, number).await;
+        started.set_proxy_patterns(&realm, &["lamp".parse().unwrap()]).await.unwrap();
+        sleep(Duration::from_secs(5)).await;
+        if number == THIRD {
+            board = Some(started);
+        } else {
+            mesh.cut_power(number).await;
+            publish(&server, "lamp", command).await.unwrap();
+        }
+    }
+    server.assign(&realm, id(OLD), &name, id(NEW)).await.unwrap();
+    server.assign(&realm, id(NEW), &name, id(THIRD)).await.unwrap();
+    let mut sessions = board.as_ref().unwrap().attach_proxy(&realm).unwrap();
+    assert_eq!([next(&mut sessions).await, next(&mut sessions).await], ["first", "second"]);
 }
