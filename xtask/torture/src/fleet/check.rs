@@ -212,6 +212,7 @@ fn record_reading(world: &World, topic: &str, tag: Tag) {
                 receiver: Receiver::History,
                 tag,
                 at: now(),
+                gateway: None,
             });
         }
         None => world.fail("misfiled", &format!("the history has `{tag}` on {topic}")),

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::host::Host;
 use super::plan::PlantedBug;
-use super::traffic::{Delivery, Receiver, Sender, Tag};
+use super::traffic::{Delivery, Gateway, Receiver, Sender, Tag};
 use super::world::{POLL_INTERVAL, World};
 use crate::sessions::history::now;
 
@@ -97,6 +97,7 @@ pub(super) async fn send_command(world: &World, site: usize, device: Receiver) -
 /// Runs a client with a persistent session at a site's current board. Never returns.
 pub(super) async fn subscriber(world: Rc<World>, site: usize, receiver: Receiver) {
     let mut is_subscribed = false;
+    let mut suffix = 0;
     loop {
         let pause = match receiver {
             Receiver::Valve if is_subscribed && !world.is_quiet.get() => SLEEP_MAX.mul_f64(rand::random()),
@@ -107,7 +108,9 @@ pub(super) async fn subscriber(world: Rc<World>, site: usize, receiver: Receiver
         let board = world.board(site);
         let Some((stream, exited)) = board.connect() else { continue };
         // On every other board, the panel is a new client.
-        let suffix = if receiver == Receiver::Panel { board.number % 2 * board.number } else { 0 };
+        if receiver == Receiver::Panel && board.number % 2 == 1 {
+            suffix = board.number;
+        }
         let id = format!("{receiver:?}-{suffix}");
         let connection = async {
             let connect = Connect { keep_alive_secs: 0, ..Connect::new(&id).persistent(SESSION_EXPIRY_SECS) };
@@ -132,7 +135,15 @@ pub(super) async fn subscriber(world: Rc<World>, site: usize, receiver: Receiver
                     if receiver != Receiver::Panel {
                         world.note(&format!("board {} delivered `{tag}`", board.number));
                     }
-                    world.traffic.borrow_mut().deliveries.push(Delivery { site, receiver, tag, at: now() });
+                    let is_cut_off = board.node().is_some_and(|node| node.members().len() == 1);
+                    let gateway = Some(Gateway { board: board.number, is_cut_off });
+                    world.traffic.borrow_mut().deliveries.push(Delivery {
+                        site,
+                        receiver,
+                        tag,
+                        at: now(),
+                        gateway,
+                    });
                     client.try_send(PUBACK, id).await.ok()?;
                 }
             }

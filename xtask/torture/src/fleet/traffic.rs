@@ -46,6 +46,15 @@ pub(super) struct Delivery {
     pub(super) receiver: Receiver,
     pub(super) tag: Tag,
     pub(super) at: Duration,
+    pub(super) gateway: Option<Gateway>,
+}
+
+/// The board that has delivered a message to a device.
+#[derive(Clone, Copy)]
+pub(super) struct Gateway {
+    pub(super) board: u16,
+    /// Whether it had no contact with any other node.
+    pub(super) is_cut_off: bool,
 }
 
 /// The end of a board, and the losses that the server has reported for it.
@@ -89,7 +98,7 @@ impl Traffic {
     /// Checks the deliveries so far. Needs the [ends](Self::ends) of all boards that are gone.
     pub(super) fn check_deliveries(&self) -> Result<(), Violation> {
         let mut series = BTreeMap::<_, Vec<&Delivery>>::new();
-        for delivery @ Delivery { site, receiver, tag, at } in &self.deliveries {
+        for delivery @ Delivery { site, receiver, tag, at, .. } in &self.deliveries {
             let is_meant = match tag.sender {
                 Sender::Meter(board) => {
                     matches!(receiver, Receiver::Panel | Receiver::History)
@@ -179,6 +188,7 @@ impl Traffic {
             if let Some(repeated) = previous.filter(|it| it.tag < tag)
                 && let Some(skipped) = seen.range(repeated.tag..tag).nth(1)
                 && !self.is_lost_before(skipped, at)
+                && !has_moved_across_partition(deliveries, repeated, skipped)
             {
                 let repeated = repeated.tag;
                 return violation(format!(
@@ -196,6 +206,14 @@ impl Traffic {
         let has_failed = |end: &BoardEnd| end.site == tag.site && end.lost_commands == usize::MAX;
         self.ends.iter().any(|end| has_failed(end) && (self.acknowledged[tag]..=at).contains(&end.at))
     }
+}
+
+/// Returns whether a board has `repeated` a message while it was cut off from the one that had delivered `skipped`. Order does not
+/// span such a move (docs/reference/delivery.md#limits).
+fn has_moved_across_partition(deliveries: &[&Delivery], repeated: &Delivery, skipped: &Tag) -> bool {
+    let Some(new) = repeated.gateway.filter(|gateway| gateway.is_cut_off) else { return false };
+    let mut earlier = deliveries.iter().filter(|it| it.tag == *skipped).filter_map(|it| it.gateway);
+    earlier.all(|old| old.board != new.board)
 }
 
 impl Tag {

@@ -10,8 +10,13 @@ const fn secs(secs: u64) -> Duration {
 /// Records the messages 1 to 5 of site 0, each sent at the second of its number, and one delivery per second from 10 s on.
 fn traffic(sender: Sender, receiver: Receiver, numbers: &[u64]) -> Traffic {
     let tag = |number| Tag { site: 0, sender, number };
-    let delivery =
-        |(at, number): (u64, &u64)| Delivery { site: 0, receiver, tag: tag(*number), at: secs(at) };
+    let delivery = |(at, number): (u64, &u64)| Delivery {
+        site: 0,
+        receiver,
+        tag: tag(*number),
+        at: secs(at),
+        gateway: None,
+    };
     Traffic {
         acknowledged: (1..=5).map(|number| (tag(number), secs(number))).collect(),
         deliveries: (10..).zip(numbers).map(delivery).collect(),
@@ -46,6 +51,18 @@ fn messages_may_be_repeated_with_those_that_followed_them() {
     assert_eq!(verdict(&commands(&[1, 2, 3, 1, 4, 5])), Err("order"));
     assert_eq!(verdict(&ended(commands(&[1, 2, 3, 1, 4, 5]), 13, 2)), Err("order"));
     assert_eq!(verdict(&ended(commands(&[1, 2, 3, 1, 4, 5]), 13, usize::MAX)), Ok(0));
+}
+
+#[test]
+fn only_a_board_that_is_cut_off_from_the_previous_one_may_repeat_a_message_alone() {
+    for (board, is_cut_off, expected) in [(2, true, Ok(0)), (2, false, Err("order")), (1, true, Err("order"))]
+    {
+        let mut traffic = commands(&[1, 2, 3, 1, 4, 5]);
+        let (before, after) = traffic.deliveries.split_at_mut(3);
+        before.iter_mut().for_each(|it| it.gateway = Some(Gateway { board: 1, is_cut_off: false }));
+        after.iter_mut().for_each(|it| it.gateway = Some(Gateway { board, is_cut_off }));
+        assert_eq!(verdict(&traffic), expected);
+    }
 }
 
 #[test]
