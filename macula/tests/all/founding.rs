@@ -250,7 +250,7 @@ async fn tokens_keep_growing_among_expected_founders_without_disks() {
         let builder = builder.seed(&format!("10.9.0.{}:4000", (number + 1) % 3 + 1));
         builder.set("platform.founders_expected", "3").start().await.unwrap()
     };
-    let mut nodes = vec![start(0).await, start(1).await, start(2).await];
+    let mut nodes = [start(0).await, start(1).await, start(2).await];
     sleep(Duration::from_secs(10)).await;
     let earlier = next_token(&nodes[0]).await;
     let founder = (0..3).min_by_key(|at| nodes[*at].node_id()).unwrap();
