@@ -17,9 +17,13 @@ TOPIC = re.compile(r"sites/([\w.-]+)/homeassistant/(\w+)/(?:([\w-]+)/)?([\w-]+)/
 
 # Home Assistant accepts each key in full and abbreviated.
 TOPIC_KEY = re.compile(r"(.*_)?t|.*topic", re.DOTALL)
-ID_KEYS = {"unique_id", "uniq_id", "identifiers", "ids", "via_device"}
+ID_KEYS = {"unique_id", "uniq_id", "object_id", "obj_id", "identifiers", "ids", "via_device", "group", "grp"}
+ENTITY_ID_KEYS = {"default_entity_id", "def_ent_id"}
 CONNECTION_KEYS = {"connections", "cns"}
 BASE_KEY = "~"
+
+# The base is copied into every topic, so a long one could expand a payload to gigabytes.
+BASE_LENGTH_MAX = 256
 
 
 def qualified(site: str, name: object) -> str:
@@ -39,6 +43,8 @@ def confined(site: str, value: Any, key: str = "", base: str | None = None) -> A
     """Returns a part of a configuration, with its topics under the site's prefix and its ids qualified."""
     if isinstance(value, dict):
         base = str(value[BASE_KEY]) if BASE_KEY in value else base
+        if base is not None and len(base) > BASE_LENGTH_MAX:
+            raise ValueError(f"`{BASE_KEY}` has more than {BASE_LENGTH_MAX} characters")
         return {name: confined(site, part, name, base) for name, part in value.items() if name != BASE_KEY}
     if isinstance(value, list):
         if key in CONNECTION_KEYS:
@@ -49,6 +55,9 @@ def confined(site: str, value: Any, key: str = "", base: str | None = None) -> A
         return value
     if TOPIC_KEY.fullmatch(key):
         return confined_topic(site, str(value), base)
+    if key in ENTITY_ID_KEYS:
+        domain, separator, name = str(value).partition(".")
+        return f"{domain}.{qualified(site, name)}" if separator else qualified(site, value)
     return qualified(site, value) if key in ID_KEYS else value
 
 
@@ -65,7 +74,8 @@ def convert(topic: str, payload: bytes) -> tuple[str, bytes]:
         configuration = json.loads(payload)
         if not isinstance(configuration, dict):
             raise ValueError("the payload is not a JSON object")
-        return topic, json.dumps(confined(site, configuration), separators=(",", ":")).encode()
+        text = json.dumps(confined(site, configuration), separators=(",", ":"), allow_nan=False)
+        return topic, text.encode()
     except (RecursionError, TypeError) as error:
         raise ValueError(f"the payload is malformed: {error}") from error
 

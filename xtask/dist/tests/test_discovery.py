@@ -41,6 +41,12 @@ def test_no_site_can_claim_the_ids_of_another() -> None:
         "unique_id": "van__7",
         "dev": {"ids": ["van__hub"], "via_device": "van__bridge", "cns": [["van__mac", "02:00"]]},
     }
+    names = {"object_id": "door", "def_ent_id": "lock.shop__door", "group": ["shop__u"]}
+    assert converted("van", names) == {
+        "object_id": "van__door",
+        "def_ent_id": "lock.van__shop__door",
+        "group": ["van__shop__u"],
+    }
     sources = ["a/homeassistant/lock/_b/c", "a_/homeassistant/lock/b/c", "a__b/homeassistant/lock/c"]
     assert len({convert(f"sites/{source}/config", b"")[0] for source in sources}) == len(sources)
 
@@ -50,8 +56,14 @@ def test_a_removal_is_passed_on() -> None:
     assert removal == ("homeassistant/lock/van__0x12/door/config", b"")
 
 
+def test_a_long_base_topic_is_refused() -> None:
+    with pytest.raises(ValueError, match="more than 256"):
+        converted("van", {"~": "x" * 60_000, "avty": [{"t": "~"}] * 20_000})
+
+
 @pytest.mark.parametrize(
-    "payload", [b"{}\nsites/shop/door/set UNLOCK", b"[]", b"\xff", b"[" * 100_000, b'{"cns": [1]}']
+    "payload",
+    [b"{}\nsites/shop/door/set UNLOCK", b"[]", b"\xff", b"[" * 100_000, b'{"cns": [1]}', b'{"max": 1e999}'],
 )
 def test_a_malformed_payload_is_refused(payload: bytes) -> None:
     with pytest.raises(ValueError):
