@@ -69,17 +69,22 @@ pub(crate) async fn import(command: ImportCommand) -> Result<(), CliError> {
     output::one(&report, || report.text())
 }
 
-/// The parts of a broker's configuration that get files of their own.
+/// The parts of a broker's configuration that need attention in a fleet.
 pub(super) struct Extras {
     pub(super) has_rules: bool,
     pub(super) has_bridges: bool,
+    pub(super) omits_listeners: bool,
 }
 
 /// Converts a configuration without writing anything.
 pub(super) fn preview(args: &ImportMosquitto) -> Result<Extras, CliError> {
     let source = absolute(&args.file).map_err(CliError::io(args.file.display()))?;
     let (conversion, _) = convert(&source, &args.to, &args.map_path)?;
-    Ok(Extras { has_rules: conversion.policy_file.is_some(), has_bridges: !conversion.bridges.is_empty() })
+    Ok(Extras {
+        has_rules: conversion.policy_file.is_some(),
+        has_bridges: !conversion.bridges.is_empty(),
+        omits_listeners: conversion.omitted_listeners > 0,
+    })
 }
 
 pub(super) async fn mosquitto(args: &ImportMosquitto) -> Result<Report, CliError> {

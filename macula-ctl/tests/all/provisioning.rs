@@ -362,6 +362,7 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     anna().0.retain("meter/a", "exported");
     anna().0.retain("door/code", "private");
     anna().0.retain("sites/garden/pump", "private too");
+    anna().0.retain("sites/home/gate", "private as well");
     let join = "join site.toml --config macula.toml";
     assert_eq!(fleet(&user, join).0, 9, "the node is running");
     stop(&user, "home", home);
@@ -381,6 +382,8 @@ fn a_broker_with_its_own_mesh_becomes_a_site_with_its_users_and_values() {
     assert_eq!(lamp.receive().1, "private");
     lamp.subscribe("sites/garden/pump");
     assert_eq!(lamp.receive().1, "private too");
+    lamp.subscribe("sites/home/gate");
+    assert_eq!(lamp.receive().1, "private as well");
     assert!(sensor(&user, "home", "old").is_some());
     assert!(!user.ctl(&["events", "--level", "warn"]).stdout().contains("may not"));
     assert!(user.home().join("own/mesh.former/groups.redb").exists());
@@ -413,6 +416,17 @@ fn a_broker_keeps_its_listeners_unless_the_fleet_file_takes_them_over() {
     succeeds(&user, "apply");
     wait_until("it closes again", || listeners() == 1);
     wait_for_settings(&user, &[("current", 1)]);
+}
+
+#[test]
+fn a_listener_that_cannot_be_imported_stops_the_join() {
+    let user = User::with_relaxed_timing();
+    let _server = server(&user, "init");
+    fs::write(user.home().join("macula.toml"), "node.data_dir = 'own'\n").unwrap();
+    let listener = "listener 1883 127.0.0.1\nallow_anonymous true\nmount_point guests/\n";
+    fs::write(user.home().join("mosquitto.conf"), listener).unwrap();
+    let (_, refusal) = fleet(&user, "join site.toml --config ./macula.toml --mosquitto mosquitto.conf");
+    assert!(refusal.contains("nothing was changed") && refusal.contains("listeners"), "{refusal}");
 }
 
 #[test]

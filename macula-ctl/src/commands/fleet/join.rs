@@ -10,7 +10,7 @@ use std::time::Duration;
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_listener, portable_line};
 use macula::config::{Anonymous, Config, Entry, Origin, RawConfig, Value, saved};
 use macula::data_dir::{BaseDirs, DataDir, file};
-use macula_console::api::{Health, Log};
+use macula_console::api::{Health, Log, StateObject};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +33,11 @@ const RULES_LOST: &str = "its access rules give way to the fleet's policy, which
                           the server's policy.toml";
 const BRIDGES_LOST: &str =
     "its bridges and links carry nothing until their local topics in links.toml begin with `sites/NAME/`";
+const LISTENERS_LOST: &str = "some of its listeners have no equivalent and stay closed: `macula_ctl import mosquitto FILE \
+                              --to DIRECTORY` shows why";
+const LOGS_LOST: &str = "its logs are set aside, because a fleet keeps logs and the history at its servers";
+const STATE_LOST: &str =
+    "its shared objects cannot be used until the server's policy.toml allows them to the site";
 
 /// Maximum time for which the command waits for the service to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,12 +69,14 @@ pub(super) async fn join(global: &Global, args: &FleetJoin) -> Result<(), CliErr
     let import = args.mosquitto.as_deref().map(|file| import_args(args, file, &board)).transpose()?;
     let mut losses = board.losses(&site);
     let is_service = service::uses(&args.config);
-    if is_service && !is_prepared(&args.config) && has_logs().await {
-        losses.push("its logs are set aside, because a fleet keeps logs and the history at its servers");
+    if is_service && !is_prepared(&args.config) {
+        losses.extend(has_logs().await.then_some(LOGS_LOST));
+        losses.extend(has_shared_objects().await.then_some(STATE_LOST));
     }
     if let Some(extras) = import.as_ref().map(import::preview).transpose()? {
         losses.extend(extras.has_rules.then_some(RULES_LOST));
         losses.extend(extras.has_bridges.then_some(BRIDGES_LOST));
+        losses.extend(extras.omits_listeners.then_some(LISTENERS_LOST));
     }
     if !losses.is_empty() && !args.force {
         let message =
@@ -148,6 +155,14 @@ async fn has_logs() -> bool {
     logs.is_ok_and(|logs| !logs.is_empty())
 }
 
+/// Returns whether the service is running, and has shared state other than retained values.
+async fn has_shared_objects() -> bool {
+    let Ok(mut objects) = Client::new(service::SOCKET.into()).lines("/v1/state?prefix=").await else {
+        return false;
+    };
+    matches!(objects.next::<StateObject>().await, Ok(Some(_)))
+}
+
 fn import_args(args: &FleetJoin, file: &Path, board: &Board) -> Result<ImportMosquitto, CliError> {
     let Some(directory) = args.config.parent().filter(|_| args.config.ends_with("macula.toml")) else {
         return Err(CliError::usage(
@@ -190,7 +205,8 @@ async fn convert(
     let mut text = HEADER.to_owned();
     let mut overridden = Vec::new();
     let mut stale_keys = Vec::new();
-    let has_listeners = board.has_own_listeners();
+    // A broker whose listeners were all omitted must not get the fleet's, which may be reachable from more networks.
+    let has_listeners = import.is_some() || board.has_own_listeners();
     for ((own, effective), fleet) in
         board.config.entries().into_iter().zip(board.effective.entries()).zip(site.entries())
     {
@@ -280,8 +296,8 @@ impl Board {
     /// Returns whether the board has listeners that are not those of an earlier `site.toml`.
     fn has_own_listeners(&self) -> bool {
         let config = &self.effective;
-        let is_from_image = config.bootstrap.enrol_in_background && !config.fleet.keep_listeners;
-        !config.gateway.all_listeners().is_empty() && !is_from_image
+        let is_from_image = config.bootstrap.enrol_in_background;
+        config.fleet.keep_listeners || !config.gateway.all_listeners().is_empty() && !is_from_image
     }
 
     fn has(&self, entry: &str) -> bool {

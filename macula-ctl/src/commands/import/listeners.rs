@@ -66,7 +66,7 @@ pub(super) fn convert(
         listener.note_differences(conversion);
     }
     let mut opened = listeners;
-    opened.retain(|listener| !listener.access.methods().is_empty());
+    conversion.omitted_listeners += opened.extract_if(.., |it| it.access.methods().is_empty()).count();
     set_addresses(&opened, &access, conversion);
     set_certificates(&opened, &access, conversion)?;
     set_origins(&mut opened, conversion);
@@ -106,7 +106,10 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
         let mut plugins = global_plugins.iter().chain(&own_plugins);
         let added = plugins.try_for_each(|plugin| access.add_plugin(plugin, conversion));
         let listener = added.and_then(|()| Listener::read(section, access, is_restricted, conversion));
-        listeners.extend(conversion.or_note(listener, "the listener is not opened").flatten());
+        match conversion.or_note(listener, "the listener is not opened").flatten() {
+            Some(listener) => listeners.push(listener),
+            None => conversion.omitted_listeners += 1,
+        }
     }
     Ok(listeners)
 }

@@ -81,15 +81,17 @@ impl ScopeMember {
 
     /// Returns the name that a `topic` gets in this scope, unless it is shared or belongs to a scope already.
     pub(crate) fn first_scoped_name(&self, topic: &Name) -> Option<Name> {
-        // A board from an image has never been in a mesh with other scopes.
+        let scope = &self.scope;
+        // A board from an image has never been in a mesh with other scopes, and has given the mesh only what may cross.
+        let may_cross = || scope.may_leave(scope.realm(), topic) || scope.may_enter(scope.realm(), topic);
         let is_scoped = match self.is_from_image {
-            true => self.scope.local_stored_name(topic.as_str()).is_some(),
+            true => scope.local_stored_name(topic.as_str()).is_some() && may_cross(),
             false => self.is_under_root(topic),
         };
         if is_scoped {
             return None;
         }
-        self.scope.mesh_name(topic).ok().filter(|new| new != topic)
+        scope.mesh_name(topic).ok().filter(|new| new != topic)
     }
 
     /// Returns whether `topic` begins as the prefixes of all scopes do.
