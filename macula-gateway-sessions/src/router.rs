@@ -207,7 +207,8 @@ impl Router {
         let audience = self.audience(&message.topic);
         let me = self.node.node_id();
         let position = OutboxPosition::of(message, &me);
-        let is_stored = |it: &OutboxPosition| it.copy != DurableCopy::None || self.is_stored_later(message);
+        let is_stored =
+            |it: &OutboxPosition| it.copy != DurableCopy::None || self.is_stored_later(message, &audience);
         let Some(position) = position.filter(is_stored) else {
             if message.is_awaited() && message.publisher == me && audience.iter().any(Recipient::is_durable) {
                 // The outbox had no room for the message, so its publisher has to send it again.
@@ -273,7 +274,7 @@ impl Router {
     }
 
     /// Returns whether the publisher is going to send a durable copy of a live message, after those of its earlier ones.
-    fn is_stored_later(&self, message: &Message) -> bool {
+    fn is_stored_later(&self, message: &Message, audience: &[Recipient]) -> bool {
         let me = self.node.node_id();
         let is_pending = || OutboxPosition::is_unrouted(message) || self.is_queued_for_predecessor(message);
         if message.publisher == me || self.has_older.load(Relaxed) || !is_pending() {
@@ -282,7 +283,13 @@ impl Router {
         let operator = self.node.operator();
         let realm = self.node.realm();
         let topic = self.namespace.key(&message.topic);
-        operator.local_backlog(&realm, GATEWAY_SUBSCRIPTION).is_some()
+        // A new board's first persistent session gets messages while the durable subscription is still being created.
+        let is_being_created = || {
+            audience.iter().any(Recipient::is_durable)
+                && operator.is_outbox_persistent()
+                && operator.proxy().is_replacement()
+        };
+        (operator.local_backlog(&realm, GATEWAY_SUBSCRIPTION).is_some() || is_being_created())
             && operator.allows(&Principal::Node(me), &realm, Right::Durable, topic.as_str())
     }
 

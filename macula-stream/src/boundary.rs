@@ -41,9 +41,12 @@ impl Boundary {
     }
 
     /// Returns whether a subscription is that of a proxy with the same scope, which alone [announces](Self::patterns) all of it.
+    /// A board that has failed before its site was renamed still announces the former name.
     pub(crate) fn is_claimed_by(&self, definition: &wire::DurableDefinition) -> bool {
-        let whole = self.0.as_ref().map(|scope| scope.pattern().as_str());
-        definition.is_proxy() && definition.internal_patterns.iter().any(|it| Some(it.as_str()) == whole)
+        let Some(scope) = self.0.as_ref().filter(|_| definition.is_proxy()) else { return false };
+        let prefixes = || scope.reserved_prefixes().iter().chain([scope.prefix()]);
+        let mut claimed = definition.internal_patterns.iter().filter_map(|it| it.strip_suffix(".#"));
+        claimed.any(|prefix| prefixes().any(|own| own.as_str() == prefix))
     }
 
     /// Returns whether nodes outside the scope may get this node's messages on `topic`.

@@ -259,3 +259,27 @@ async fn a_new_board_inherits_from_one_that_never_took_its_new_name() {
     assert_eq!(received(&mut lamp).await, ["z/lamp/set 1", "z/lamp/set 2"]);
     assert_eq!(retained(&bus, "#").await, ["z/meter 1"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_successor_of_a_board_that_has_missed_its_renaming_keeps_commands_in_order() {
+    let fleet = Fleet::start().await;
+    let lan = fleet.world.lan(1);
+    let van = settled(fleet.board(&lan, "old", "van")).await;
+    let old = van.node().node_id();
+    drop(subscriber(&van, persistent("lamp"), "z/lamp/set").await);
+    sleep(MINUTE).await;
+    set_uplink(&lan, false).await;
+    publish(&fleet.server, 0, &["sites/van/z/lamp/set 0"]).await;
+    fleet.rename("van", "bus").await.unwrap();
+    let operator = fleet.server.node().operator();
+    operator.mesh().decide(old, "bus", BoardDecision::Replace).await.unwrap();
+
+    let lan = fleet.world.lan(2);
+    let new = settled(fleet.board(&lan, "new", "bus")).await;
+    stop(new, &lan).await;
+    let new = settled(fleet.board(&lan, "new", "bus")).await;
+    let mut lamp = subscriber(&new, persistent("lamp"), "z/lamp/set").await;
+    publish(&fleet.server, 0, &["sites/bus/z/lamp/set 1"]).await;
+    operator.replace_site(old, new.node().node_id()).await.unwrap();
+    assert_eq!(received(&mut lamp).await, ["z/lamp/set 0", "z/lamp/set 1"]);
+}
