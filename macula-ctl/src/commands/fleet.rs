@@ -55,10 +55,12 @@ pub(crate) async fn fleet(global: &Global, command: FleetCommand) -> Result<(), 
         FleetCommand::Adopt { name } => {
             let path = format!("/v1/sites/{}/adopt", query(&name));
             let board: ClonedBoard = node().await?.send(Method::POST, &path, &Value::Null).await?;
-            output::done(
-                &board,
-                &format!("{} is now the site's board, and connects within a minute", board.description),
-            )
+            let text = format!(
+                "{} is now the site's board, and connects within a minute\n\
+                 note: its sessions are as old as the copy of the card, and lack the commands that the original took since",
+                board.description
+            );
+            output::done(&board, &text)
         }
         FleetCommand::Reset { yes, stopped } => reset(global, &stopped, yes).await,
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use macula_proto::{NodeId, report};
-use macula_stream::DropReason;
+use macula_stream::{DropReason, GATEWAY_SUBSCRIPTION};
 use tokio::time::{Instant, sleep};
 
 use super::{Site, SiteState, query};
@@ -26,7 +26,7 @@ pub(super) struct Undelivered {
 }
 
 /// The messages that may remain in the sessions of a board.
-pub(super) struct LeftInSessions {
+pub(crate) struct LeftInSessions {
     board: NodeId,
     site: String,
     handover: Option<SessionHandover>,
@@ -41,10 +41,15 @@ pub(super) async fn drain(node: &Node, board: NodeId, has_stopped: bool) -> Opti
     let find = || node.operator().site_states().into_iter().find(|site| site.id == board);
     let mut before = u64::MAX;
     loop {
-        let is_current = find()?.state.is_present() && query::ask(node, board, &[], false).await.is_ok();
-        let Site { state, report, name, .. } = find()?;
+        let is_present = find().is_some_and(|site| site.state.is_present());
+        let is_current = is_present && query::ask(node, board, &[], false).await.is_ok();
+        // A board that has enrolled, but never joined, has served its devices too.
+        let (state, report, name) = match find() {
+            Some(Site { state, report, name, .. }) => (Some(state), report, name),
+            None => (None, None, None),
+        };
         let messages = report.map_or(0, |report| report.outbox.messages);
-        if messages == 0 && (is_current || state == SiteState::Left && has_stopped) {
+        if messages == 0 && (is_current || state == Some(SiteState::Left) && has_stopped) {
             return None;
         }
         if !is_current || messages >= before {
@@ -103,6 +108,13 @@ impl Undelivered {
 }
 
 impl LeftInSessions {
+    /// Like [`of`](Self::of), for a board that its clone succeeds. Returns `None` if it has no persistent sessions.
+    pub(crate) fn of_original(node: &Node, board: NodeId) -> Option<Self> {
+        let has_sessions =
+            node.operator().backlogs().iter().any(|it| it.owner == board && it.name == GATEWAY_SUBSCRIPTION);
+        has_sessions.then(|| Self::of(node, board, None))
+    }
+
     /// Collects the facts, which must precede the board's retirement.
     pub(super) fn of(node: &Node, board: NodeId, handover: Option<SessionHandover>) -> Self {
         let known = node.operator().site_states().into_iter().find(|site| site.id == board);
@@ -113,7 +125,7 @@ impl LeftInSessions {
     }
 
     /// Counts the messages that are known to be missing as lost, and warns if there may be others.
-    pub(super) fn record(self, node: &Node) {
+    pub(crate) fn record(self, node: &Node) {
         let Self { board, site, handover, reported, is_present } = self;
         let known = handover.map(|it| it.missing_messages).or(reported.filter(|_| is_present));
         let doubt = match (handover, reported) {

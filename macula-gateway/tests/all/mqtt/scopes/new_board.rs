@@ -330,3 +330,33 @@ async fn devices_that_subscribe_at_the_same_time_get_the_collected_commands_in_o
     };
     futures_util::future::join_all((0..4).map(device)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_command_during_the_first_subscription_follows_the_waiting_ones() {
+    for delay_ms in 0..12 {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = failed_board(&world, &server, &lan).await;
+        mark(&server, old).await;
+        let new = new_board(&world, &server, &lan).await;
+        sleep(10 * SECOND).await;
+        let realm = server.node().realm();
+        let operator = server.node().operator();
+        operator.assign_durable(realm, old, GATEWAY_SUBSCRIPTION, new.node().node_id()).await.unwrap();
+        sleep(10 * SECOND).await;
+
+        let (mut valve, ()) = tokio::join!(subscriber(&new, persistent("valve"), "valve/set"), async {
+            sleep(SECOND * delay_ms / 1_000).await;
+            send_commands(&server, 1..20).await;
+        });
+        assert_eq!(received(&mut valve).await, commands(0..20), "after {delay_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_of_a_board_that_has_never_joined_is_reported() {
+    let (world, server) = World::start().await;
+    let new = new_board(&world, &server, &world.lan(1)).await;
+    replace(&server, NodeId::from_bytes([7; 32]), &new).await;
+    assert!(warnings(&server).await.concat().contains("any messages in its outbox are lost"));
+}
