@@ -35,7 +35,8 @@ impl Shared {
             if name.as_str() == GATEWAY_SUBSCRIPTION {
                 let patterns: Vec<_> =
                     found.iter().flat_map(|(_, it)| it.definition.patterns.clone()).collect();
-                subscriptions.extend(self.settle_predecessors(table, ledger, realm, owner, &patterns));
+                subscriptions
+                    .extend(self.settle_predecessors(table, ledger, realm, owner, successor, &patterns));
             }
             let assign = |(owner, subscription): (NodeId, u64)| DurableOrder {
                 successor: node_key(successor.as_bytes()),
@@ -49,13 +50,15 @@ impl Shared {
     }
 
     /// Returns the proxies that were assigned to `board`, and that it has yet to adopt. Empties the backlogs of the retired ones
-    /// that it has copied with its `patterns`, because its own successor would get them again after newer messages.
+    /// that it has copied with its `patterns`, because its own successor would get them again after newer messages. That
+    /// excludes a backlog of which the `successor` may have a copy too, which only the backlog itself keeps in order.
     fn settle_predecessors(
         &self,
         table: &Table,
         ledger: &mut Ledger,
         realm: &Realm,
         board: NodeId,
+        successor: NodeId,
         patterns: &[String],
     ) -> Vec<(NodeId, u64)> {
         let directives = Directives::of(self, table);
@@ -65,7 +68,9 @@ impl Shared {
         for (id, Reader { destination, tail, .. }) in ledger.readers() {
             let is_proxy = destination.definition.is_proxy() && !destination.is_inherited();
             let Some(old) = destination.remote_owner().filter(|_| is_proxy) else { continue };
-            if directives.assignment(old, destination.subscription, destination, board).is_none() {
+            let is_assigned_to =
+                |heir| directives.assignment(old, destination.subscription, destination, heir).is_some();
+            if !is_assigned_to(board) || is_assigned_to(successor) {
                 continue;
             }
             let key = node_key(old.as_bytes());
