@@ -210,7 +210,11 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
     };
     let failed = checked.checks.iter().filter(|check| check.verdict != Verdict::Ok);
     let mut outbox = BacklogSize::default();
-    operator.backlogs().iter().filter(|backlog| !backlog.is_local).for_each(|backlog| outbox.add(backlog));
+    for backlog in operator.backlogs() {
+        if !backlog.is_local || backlog.name.starts_with(macula_stream::UNROUTED_QUEUE) {
+            outbox.add(&backlog);
+        }
+    }
     let is_failing = |status: &PluginStatus| status.error.is_some() || status.failing.is_some();
     let plugins = operator.plugins().map(|host| host.statuses()).unwrap_or_default();
     let clients = operator.gateway().map(|gateway| gateway.clients()).unwrap_or_default();

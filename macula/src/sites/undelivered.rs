@@ -48,8 +48,11 @@ pub(super) async fn drain(node: &Node, board: NodeId, has_stopped: bool) -> Opti
             Some(Site { state, report, name, .. }) => (Some(state), report, name),
             None => (None, None, None),
         };
-        let messages = report.map_or(0, |report| report.outbox.messages);
-        if messages == 0 && (is_current || state == Some(SiteState::Left) && has_stopped) {
+        let reported = report.map(|report| report.outbox.messages);
+        let messages = reported.unwrap_or(0);
+        // A monitor has a report from every board that has been online for more than a moment.
+        let is_empty = reported.map_or(!node.operator().config().fleet.monitor, |messages| messages == 0);
+        if is_empty && (is_current || state == Some(SiteState::Left) && has_stopped) {
             return None;
         }
         if !is_current || messages >= before {
