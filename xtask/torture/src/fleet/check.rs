@@ -210,6 +210,7 @@ fn record_reading(world: &World, topic: &str, tag: Tag) {
             world.traffic.borrow_mut().deliveries.push(Delivery {
                 site,
                 receiver: Receiver::History,
+                client: 0,
                 tag,
                 at: now(),
                 gateway: None,

@@ -140,6 +140,7 @@ pub(super) async fn subscriber(world: Rc<World>, site: usize, receiver: Receiver
                     world.traffic.borrow_mut().deliveries.push(Delivery {
                         site,
                         receiver,
+                        client: suffix,
                         tag,
                         at: now(),
                         gateway,

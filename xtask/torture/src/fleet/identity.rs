@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::host::Host;
 use super::plan::PlantedBug;
@@ -63,9 +63,12 @@ pub(super) async fn clone(
     let since = now();
     let admitted_until = Cell::new(None);
     let watching = async {
+        let mut moves = reported_moves(world, original).await;
         loop {
             sleep(WATCH_INTERVAL).await;
-            if is_member(world, &clone) {
+            // The original may return before an admitted clone has become a member.
+            let earlier_moves = std::mem::replace(&mut moves, reported_moves(world, original).await);
+            if is_member(world, &clone) || moves > earlier_moves {
                 admitted_until.set(Some(now()));
                 original.is_impersonated.set(true);
             }
@@ -109,6 +112,19 @@ pub(super) async fn clone(
         admitted_until.get().filter(|_| !world.has_bug(PlantedBug::AdmitClones)),
     );
     Some(())
+}
+
+/// Returns how often the server's current process has admitted the card of `board` on other hardware.
+async fn reported_moves(world: &World, board: &Host) -> usize {
+    let Some((server, id)) = world.server.node().zip(board.id()) else { return 0 };
+    let mut events = server.operator().events();
+    let mut moves = 0;
+    while let Ok(Ok(event)) = timeout(Duration::ZERO, events.recv()).await {
+        let is_move =
+            event.name == "board_moved" && replacement::field(&event, "node") == Some(&id.to_string());
+        moves += usize::from(is_move);
+    }
+    moves
 }
 
 /// Returns whether the server lists the current process of `board`, which shares its id with its clones.

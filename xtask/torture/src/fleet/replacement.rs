@@ -177,6 +177,6 @@ async fn until_retired(node: Node, board: NodeId) -> ReportedLosses {
     }
 }
 
-fn field<'a>(event: &'a NodeEvent, name: &str) -> Option<&'a str> {
+pub(super) fn field<'a>(event: &'a NodeEvent, name: &str) -> Option<&'a str> {
     event.fields.iter().find(|(key, _)| *key == name).map(|(_, value)| value.as_str())
 }

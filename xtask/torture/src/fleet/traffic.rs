@@ -44,6 +44,8 @@ pub(super) struct Tag {
 pub(super) struct Delivery {
     pub(super) site: usize,
     pub(super) receiver: Receiver,
+    /// The number in the receiver's client identifier. Each identifier has a session, and so an order, of its own.
+    pub(super) client: u16,
     pub(super) tag: Tag,
     pub(super) at: Duration,
     pub(super) gateway: Option<Gateway>,
@@ -98,7 +100,7 @@ impl Traffic {
     /// Checks the deliveries so far. Needs the [ends](Self::ends) of all boards that are gone.
     pub(super) fn check_deliveries(&self) -> Result<(), Violation> {
         let mut series = BTreeMap::<_, Vec<&Delivery>>::new();
-        for delivery @ Delivery { site, receiver, tag, at, .. } in &self.deliveries {
+        for delivery @ Delivery { site, receiver, client, tag, at, .. } in &self.deliveries {
             let is_meant = match tag.sender {
                 Sender::Meter(board) => {
                     matches!(receiver, Receiver::Panel | Receiver::History)
@@ -112,7 +114,7 @@ impl Traffic {
             }
             // A message without an acknowledgement may have been published at any later time.
             if self.acknowledged.contains_key(tag) {
-                series.entry((*site, *receiver, tag.sender)).or_default().push(delivery);
+                series.entry((*site, *receiver, *client, tag.sender)).or_default().push(delivery);
             }
         }
         series.values().try_for_each(|deliveries| self.check_order(deliveries))

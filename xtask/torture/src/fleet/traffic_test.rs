@@ -13,6 +13,7 @@ fn traffic(sender: Sender, receiver: Receiver, numbers: &[u64]) -> Traffic {
     let delivery = |(at, number): (u64, &u64)| Delivery {
         site: 0,
         receiver,
+        client: 0,
         tag: tag(*number),
         at: secs(at),
         gateway: None,
