@@ -20,6 +20,9 @@ const STACK_BYTES: u32 = 8 << 20;
 /// The linker option that stores relocations as a bitmap, which saves a twentieth of the program. It needs glibc 2.36.
 const PACKED_RELOCATIONS: &str = "-Wl,-z,pack-relative-relocs";
 
+/// The linker option that keeps one copy of identical functions. GNU ld lacks it.
+const FOLDED_FUNCTIONS: &str = "-Wl,--icf=all";
+
 fn main() {
     println!("cargo::rerun-if-changed=static.c");
     for (link, variable) in LINKS {
@@ -46,23 +49,32 @@ fn link_for_target() {
         println!("cargo::rustc-link-arg-bin=macula_ctl={option}{STACK_BYTES}");
     }
     let is_glibc = has("CARGO_CFG_TARGET_OS", "linux") && has("CARGO_CFG_TARGET_ENV", "gnu");
-    if is_glibc && has("CARGO_CFG_TARGET_FEATURE", "crt-static") {
+    let is_static = has("CARGO_CFG_TARGET_FEATURE", "crt-static");
+    if is_glibc && is_static {
         // The linker is the C compiler, so it accepts a source file.
         for argument in ["-fPIE", concat!(env!("CARGO_MANIFEST_DIR"), "/static.c")] {
             println!("cargo::rustc-link-arg-bin=macula_ctl={argument}");
         }
-    } else if is_glibc && var("HOST") == var("TARGET") && runs_with(PACKED_RELOCATIONS) == Some(true) {
-        println!("cargo::rustc-link-arg-bin=macula_ctl={PACKED_RELOCATIONS}");
+    }
+    if is_glibc && var("HOST") == var("TARGET") {
+        // Folding slows linking down, and gives the frames of a backtrace the names of other functions.
+        let folding = has("PROFILE", "release").then_some(FOLDED_FUNCTIONS);
+        for option in [PACKED_RELOCATIONS].into_iter().chain(folding) {
+            if runs_with(option, is_static) == Some(true) {
+                println!("cargo::rustc-link-arg-bin=macula_ctl={option}");
+            }
+        }
     }
 }
 
 /// Returns whether an empty program that is linked with `option` runs on this machine.
-fn runs_with(option: &str) -> Option<bool> {
+fn runs_with(option: &str, is_static: bool) -> Option<bool> {
     let program = Path::new(&var("OUT_DIR").ok()?).join("probe");
     let source = program.with_extension("rs");
     fs::write(&source, "fn main() {}").ok()?;
     let mut rustc = Command::new(var("RUSTC").ok()?);
     rustc.arg(source).arg("-o").arg(&program).arg(format!("-Clink-arg={option}"));
+    rustc.args(is_static.then_some("-Ctarget-feature=+crt-static"));
     rustc.args(var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}")));
     Some(rustc.output().ok()?.status.success() && Command::new(program).output().ok()?.status.success())
 }

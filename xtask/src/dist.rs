@@ -22,7 +22,7 @@ const SHELLS: [&str; 3] = ["bash", "fish", "zsh"];
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Use the `release` profile, which builds much faster but produces larger and slower executables
+    /// Use the `release` profile, which builds faster but produces larger executables
     #[arg(long)]
     quick: bool,
     /// `x86_64`, `aarch64`, `armv7`, or their Rust target triple. Cross-compiling requires the Rust target, its gcc
