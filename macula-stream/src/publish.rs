@@ -377,7 +377,8 @@ impl Recorded {
                 |(reader, is_confirmed): (&Reader, bool)| !is_confirmed && self.is_prompt(reader);
             (!self.readers(ledger, entry).any(is_expected)).then_some(())
         };
-        let _ = timeout_at(begun + prompt, store.wait_for(is_answered)).await;
+        let _ =
+            timeout_at(macula_transport::deadline_after(begun, prompt), store.wait_for(is_answered)).await;
 
         let is_confirmed = self.readers(&store.ledger(), entry).all(|(_, is_confirmed)| is_confirmed);
         if !is_confirmed

@@ -36,6 +36,8 @@ impl LogStore for NodeStore {
             // Tokio does not advance the clock while a blocking task runs. This one ends with the callback.
             let (pending, finished) = mpsc::sync_channel::<()>(0);
             runtime.spawn_blocking(move || finished.recv());
+            // The store would otherwise delay the batch, and so the clock, in real time.
+            batch.urgent = true;
             batch.done = Some(Box::new(move |result| {
                 done(result);
                 drop(pending);

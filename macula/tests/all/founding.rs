@@ -284,3 +284,83 @@ async fn longest_duration_works_as_a_timeout() {
         .await
         .unwrap();
 }
+
+#[tokio::test]
+async fn longest_duration_works_for_a_publisher_without_an_outbox() {
+    let folder = tempfile::tempdir().unwrap();
+    let first = Node::builder().listen("127.0.0.1:0").data_dir(folder.path()).start().await.unwrap();
+    let _archive = first.durable_subscription("archive", "news").await.unwrap();
+    let node = Node::builder().listen("127.0.0.1:0").seed(&addr_of(&first)).start().await.unwrap();
+    macula_testkit::wait_until("the subscription is known", || !node.operator().backlogs().is_empty()).await;
+    let message = macula::Publish::new("news", "text").unwrap();
+    in_time("the acknowledgement", node.publish_acknowledged(message, Duration::MAX)).await.unwrap();
+    first.shutdown().await;
+}
+
+/// Starts a node at the address `number`, which is the seed of the one before it.
+async fn in_ring(network: &MemoryNetwork, number: usize, expected: usize, folder: Option<&Path>) -> Node {
+    let address = |number: usize| format!("10.9.0.{}:4000", number % 3 + 1);
+    let mut builder = Node::builder().in_memory(network).listen(&address(number)).seed(&address(number + 1));
+    if let Some(folder) = folder {
+        builder = builder.data_dir(folder);
+    }
+    builder.set("platform.founders_expected", expected.to_string()).start().await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_expected_founder_without_a_disk_returns_to_its_group() {
+    let network = MemoryNetwork::new(5);
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let first = in_ring(&network, 0, 1, None).await;
+    let second = in_ring(&network, 1, 0, Some(folders[0].path())).await;
+    let third = in_ring(&network, 2, 0, Some(folders[1].path())).await;
+    let mut mesh = Mesh { network, first, others: vec![second, third] };
+    sleep(Duration::from_secs(10)).await;
+    mesh.others[0].election(ELECTION).unwrap().campaign("other").await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+
+    mesh.first.shutdown().await;
+    mesh.first = in_ring(&mesh.network, 0, 1, None).await;
+    let use_at_once = async {
+        let _ = mesh.first.election(ELECTION).unwrap().campaign("first").await;
+        sleep(Duration::from_secs(10)).await;
+    };
+    mesh.with_one_leader(use_at_once).await;
+    assert!(leads(&mesh.others[0]));
+    mesh.shut_down().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_node_with_a_disk_follows_the_new_group_of_a_first_node_without_one() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut mesh = Mesh::start(1, Some(folder.path())).await;
+    mesh.restart_first(Stop::Shutdown, Duration::ZERO).await;
+    sleep(Duration::from_secs(10)).await;
+    let earlier = next_token(&mesh.first).await;
+    sleep(Duration::from_secs(10)).await;
+    assert!(next_token(&mesh.others[0]).await > earlier);
+    mesh.shut_down().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn expected_founders_replace_a_group_that_has_left_only_a_learner() {
+    // Node ids are random, and the node with the lowest one founds the group.
+    for seed in 0.. {
+        let network = MemoryNetwork::new(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let learner = in_ring(&network, 0, 3, Some(folder.path())).await;
+        let mut others = [in_ring(&network, 1, 3, None).await, in_ring(&network, 2, 3, None).await];
+        let founder = usize::from(others[1].node_id() < others[0].node_id());
+        if others[founder].node_id() < learner.node_id() {
+            sleep(Duration::from_secs(15)).await;
+            next_token(&learner).await;
+            others[founder].shutdown().await;
+            others[founder] = in_ring(&network, founder + 1, 3, None).await;
+            sleep(Duration::from_secs(40)).await;
+            let earlier = next_token(&others[1 - founder]).await;
+            assert!(next_token(&learner).await > earlier);
+            return learner.shutdown().await;
+        }
+        learner.shutdown().await;
+    }
+}

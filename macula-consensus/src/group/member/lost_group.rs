@@ -13,6 +13,7 @@ use crate::group::config::Founding;
 use crate::group::wire::message::GroupInfo;
 use crate::group::wire::messenger::Messenger;
 use crate::objects::FencingToken;
+use crate::raft::GroupStatus;
 
 /// Time in which a node that has just joined learns of the live members.
 const LEARNING_TIME: Duration = Duration::from_secs(1);
@@ -41,6 +42,14 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         {
             self.state.lock().durable_group = Some(info.group);
         }
+    }
+
+    /// Returns whether no voter that this node's replica knows is in the mesh.
+    pub(super) fn has_lost(&self, status: &GroupStatus) -> bool {
+        let others = self.env.peers.others(&self.realm);
+        let reported = self.known().map(|info| info.voters).unwrap_or_default();
+        let mut voters = status.voters.iter().chain(reported.iter().filter(|_| status.voters.is_empty()));
+        voters.all(|voter| !others.contains(&voter.node))
     }
 
     fn is_absent(&self, info: &GroupInfo) -> bool {

@@ -54,15 +54,21 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         // A member without contact cannot tell whether its group has gained data.
         let is_current = !status.voters.is_empty() && (group.is_quiet() || running.has_contact(status));
         let is_dissolving = agent.has_departed_voter();
+        // The group may have ended with a voter that had no disk. Without a vote, this member cannot harm it by leaving.
+        let is_stranded = !is_current && !status.voters.contains(&status.me) && agent.has_lost(status);
         if group.with_objects(Objects::has_data)
-            || !(is_current || is_dissolving)
+            || !(is_current || is_dissolving || is_stranded)
             || agent.guard.may_offer().is_err()
         {
             return Ok(false);
         }
         let Some(theirs) = self.find_rival_lead(rival).await else { return Ok(false) };
         let may_replace = agent.report(theirs.leader, &theirs.info).is_authoritative();
-        if !may_replace || theirs.rank <= self.rank(group, status) {
+        let mut ours = self.rank(group, status);
+        if is_stranded {
+            ours.voters = 0;
+        }
+        if !may_replace || theirs.rank <= ours {
             return Ok(false);
         }
         // A rival that refuses must not interrupt this group.

@@ -100,7 +100,7 @@ impl Groups {
         let founds_alone = settings.founding == Founding::Alone;
         let are_all_founders = founds_alone && config.bootstrap.multicast;
         let may_be_seed = data.is_none() && founds_alone && has_fixed_port(config);
-        let may_succeed_founder = data.is_none() && (are_all_founders || settings.founders_expected > 1);
+        let may_succeed_founder = data.is_none() && (are_all_founders || settings.founders_expected > 0);
         let search = FounderSearch {
             uses_multicast: are_all_founders,
             lease_time: if may_succeed_founder { settings.session_ttl } else { Duration::ZERO },
