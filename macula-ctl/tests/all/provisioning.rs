@@ -423,10 +423,12 @@ fn a_listener_that_cannot_be_imported_stops_the_join() {
     let user = User::with_relaxed_timing();
     let _server = server(&user, "init");
     fs::write(user.home().join("macula.toml"), "node.data_dir = 'own'\n").unwrap();
-    let listener = "listener 1883 127.0.0.1\nallow_anonymous true\nmount_point guests/\n";
-    fs::write(user.home().join("mosquitto.conf"), listener).unwrap();
-    let (_, refusal) = fleet(&user, "join site.toml --config ./macula.toml --mosquitto mosquitto.conf");
-    assert!(refusal.contains("nothing was changed") && refusal.contains("listeners"), "{refusal}");
+    for line in ["mount_point guests/", "clientid_prefixes secure-"] {
+        let listener = format!("listener 1883 127.0.0.1\nallow_anonymous true\n{line}\n");
+        fs::write(user.home().join("mosquitto.conf"), listener).unwrap();
+        let (_, refusal) = fleet(&user, "join site.toml --config ./macula.toml --mosquitto mosquitto.conf");
+        assert!(refusal.contains("nothing was changed") && refusal.contains("listeners"), "{refusal}");
+    }
 }
 
 #[test]

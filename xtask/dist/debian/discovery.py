@@ -22,8 +22,9 @@ ENTITY_ID_KEYS = {"default_entity_id", "def_ent_id"}
 CONNECTION_KEYS = {"connections", "cns"}
 BASE_KEY = "~"
 
-# The base is copied into every topic, so a long one could expand a payload to gigabytes.
+# The base is copied into every topic, which could expand a payload to gigabytes.
 BASE_LENGTH_MAX = 256
+VALUES_MAX = 10_000
 
 
 def qualified(site: str, name: object) -> str:
@@ -51,7 +52,7 @@ def confined(site: str, value: Any, key: str = "", base: str | None = None) -> A
             # Devices with equal connections would be merged. Home Assistant normalises only the known kinds.
             return [[qualified(site, kind), address] for kind, address in value]
         return [confined(site, part, key, base) for part in value]
-    if value is None or value == "":
+    if value is None or (value == "" and key not in ID_KEYS):
         return value
     if TOPIC_KEY.fullmatch(key):
         return confined_topic(site, str(value), base)
@@ -59,6 +60,11 @@ def confined(site: str, value: Any, key: str = "", base: str | None = None) -> A
         domain, separator, name = str(value).partition(".")
         return f"{domain}.{qualified(site, name)}" if separator else qualified(site, value)
     return qualified(site, value) if key in ID_KEYS else value
+
+
+def count_values(value: Any) -> int:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list) else []
+    return 1 + sum(map(count_values, parts))
 
 
 def convert(topic: str, payload: bytes) -> tuple[str, bytes]:
@@ -74,6 +80,8 @@ def convert(topic: str, payload: bytes) -> tuple[str, bytes]:
         configuration = json.loads(payload)
         if not isinstance(configuration, dict):
             raise ValueError("the payload is not a JSON object")
+        if count_values(configuration) > VALUES_MAX:
+            raise ValueError(f"the payload has more than {VALUES_MAX} values")
         text = json.dumps(confined(site, configuration), separators=(",", ":"), allow_nan=False)
         return topic, text.encode()
     except (RecursionError, TypeError) as error:

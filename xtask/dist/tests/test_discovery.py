@@ -56,9 +56,10 @@ def test_a_removal_is_passed_on() -> None:
     assert removal == ("homeassistant/lock/van__0x12/door/config", b"")
 
 
-def test_a_long_base_topic_is_refused() -> None:
-    with pytest.raises(ValueError, match="more than 256"):
-        converted("van", {"~": "x" * 60_000, "avty": [{"t": "~"}] * 20_000})
+@pytest.mark.parametrize(("length", "topics"), [(60_000, 1_000), (256, 250_000)])
+def test_a_payload_that_would_expand_too_far_is_refused(length: int, topics: int) -> None:
+    with pytest.raises(ValueError, match="more than"):
+        converted("van", {"~": "x" * length, "t": ["~"] * topics})
 
 
 @pytest.mark.parametrize(

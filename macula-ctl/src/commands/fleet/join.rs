@@ -33,8 +33,8 @@ const RULES_LOST: &str = "its access rules give way to the fleet's policy, which
                           the server's policy.toml";
 const BRIDGES_LOST: &str =
     "its bridges and links carry nothing until their local topics in links.toml begin with `sites/NAME/`";
-const LISTENERS_LOST: &str = "some of its listeners have no equivalent and stay closed: `macula_ctl import mosquitto FILE \
-                              --to DIRECTORY` shows why";
+const LISTENERS_LOST: &str = "some of its listeners, or their plugins and restrictions, have no equivalent, so their clients \
+                              are refused: `macula_ctl import mosquitto FILE --to DIRECTORY` shows why";
 const LOGS_LOST: &str = "its logs are set aside, because a fleet keeps logs and the history at its servers";
 const STATE_LOST: &str =
     "its shared objects cannot be used until the server's policy.toml allows them to the site";

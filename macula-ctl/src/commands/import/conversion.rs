@@ -25,7 +25,7 @@ pub(super) struct Conversion {
     pub(super) gateway: Table,
     /// The keys of the `[pubsub]` section.
     pub(super) pubsub: Table,
-    /// Number of mosquitto's listeners that the node does not open.
+    /// Number of mosquitto's listeners that the node does not open, or opens without admitting their clients.
     pub(super) omitted_listeners: usize,
     pub(super) policy_file: Option<PathBuf>,
     pub(super) bridges: Vec<BridgeTable>,

@@ -204,6 +204,7 @@ impl Listener {
             access.issuers = Some(Issuers { authorities, crl_file });
             access.is_named_by_certificate = is_named_by_identity || is_named_by_subject;
         }
+        conversion.omitted_listeners += usize::from(is_restricted);
         if is_restricted || access.is_named_by_certificate {
             access.allows_anonymous = false;
             access.passwords = None;
