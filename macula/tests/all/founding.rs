@@ -343,24 +343,23 @@ async fn only_node_with_a_disk_follows_the_new_group_of_a_first_node_without_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn expected_founders_replace_a_group_that_has_left_only_a_learner() {
-    // Node ids are random, and the node with the lowest one founds the group.
-    for seed in 0.. {
-        let network = MemoryNetwork::new(seed);
-        let folder = tempfile::tempdir().unwrap();
-        let learner = in_ring(&network, 0, 3, Some(folder.path())).await;
-        let mut others = [in_ring(&network, 1, 3, None).await, in_ring(&network, 2, 3, None).await];
-        let founder = usize::from(others[1].node_id() < others[0].node_id());
-        if others[founder].node_id() < learner.node_id() {
-            sleep(Duration::from_secs(15)).await;
-            next_token(&learner).await;
-            others[founder].shutdown().await;
-            others[founder] = in_ring(&network, founder + 1, 3, None).await;
-            sleep(Duration::from_secs(40)).await;
-            let earlier = next_token(&others[1 - founder]).await;
-            assert!(next_token(&learner).await > earlier);
-            return learner.shutdown().await;
-        }
-        learner.shutdown().await;
-    }
+async fn client_leaves_an_ended_group_whose_voter_it_has_never_met() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut mesh = Mesh::start(1, Some(folder.path())).await;
+    mesh.first.shutdown().await;
+    // Only the learner remains to report the group, and it forgets the voter when it restarts.
+    let learner = addr_of(&mesh.others[0]);
+    mesh.others[0].shutdown().await;
+    let builder = Node::builder().in_memory(&mesh.network).listen(&learner).seed(&addr_of(&mesh.first));
+    mesh.others[0] = builder.data_dir(folder.path().join("0")).start().await.unwrap();
+    let client = Node::builder().in_memory(&mesh.network).seed(&learner).start().await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    assert!(client.lock("inventory").unwrap().acquire(Duration::from_secs(2)).await.is_err());
+
+    let builder = Node::builder().in_memory(&mesh.network).listen(&addr_of(&mesh.first));
+    mesh.first = builder.start().await.unwrap();
+    let earlier = next_token(&mesh.first).await;
+    sleep(Duration::from_secs(60)).await;
+    assert!(next_token(&client).await > earlier);
+    mesh.shut_down().await;
 }

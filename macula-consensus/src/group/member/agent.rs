@@ -447,7 +447,11 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
         let report = self.report(from, reported);
         self.note_departure(from, reported);
         self.note_disks(reported);
-        if self.group_id() != Some(reported.group) && self.is_client_of_lost_group() && self.adopts(&report) {
+        // The membership does not list as gone a voter that has left before this node joined.
+        let has_no_voters =
+            || self.replica().is_none() && self.known().is_some_and(|ours| self.has_ended(&ours));
+        let is_lost = || self.is_client_of_lost_group() || reported.leader.is_some() && has_no_voters();
+        if self.group_id() != Some(reported.group) && is_lost() && self.adopts(&report) {
             // Its next request would do the same. Until then, it would report a conflict that nobody can resolve.
             self.forget_info();
         }

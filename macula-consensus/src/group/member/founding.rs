@@ -10,7 +10,7 @@ use macula_transport::Transport;
 use super::run::Participant;
 use crate::group::config::Founding;
 use crate::group::wire::fields::NO_STORAGE;
-use crate::group::wire::message::{GroupInfo, Reply};
+use crate::group::wire::message::Reply;
 use crate::group::wire::messenger::{DISCOVERY_FANOUT, DISCOVERY_TIMEOUT};
 use crate::{LogStore, VoterId};
 
@@ -150,12 +150,6 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let lower = |nodes: &BTreeSet<NodeId>| nodes.first().copied().filter(|node| *node != me.node);
         let alone = || lower(&nodes).map_or_else(|| Ok([me].into()), |node| Err(Waiting::Lowest(node)));
         let expected = self.agent.config.founders_expected;
-        // The learners of a group that has ended with its founder cannot found another, but are among the expected nodes.
-        let has_ended = |info: &GroupInfo| self.agent.has_ended_with_last_run(info);
-        let is_stranded =
-            |reply: &Reply| reply.storage == NO_STORAGE && reply.info.as_ref().is_some_and(has_ended);
-        let stranded =
-            replies.iter().filter(|(node, reply)| peers.is_eligible(node) && is_stranded(reply)).count();
         Some(match &self.agent.config.founding {
             // If several nodes may found a group alone, the lowest id wins.
             Founding::Alone => alone(),
@@ -169,7 +163,7 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             Founding::Others if self.must_ask_servers(replies) => Err(Waiting::Servers),
             // Wait for all expected nodes. Otherwise a node that lost its disk could mistake an unreachable
             // group for a missing one.
-            Founding::Others if nodes.len() == expected || nodes.len() + stranded == expected => alone(),
+            Founding::Others if nodes.len() == expected => alone(),
             Founding::Others => Err(Waiting::Count { expected, found: nodes.len() }),
         })
     }

@@ -5,12 +5,14 @@
 
 use std::time::Duration;
 
+use macula_proto::NodeId;
 use macula_transport::Transport;
 
 use super::agent::Agent;
 use crate::LogStore;
 use crate::group::config::Founding;
-use crate::group::wire::message::GroupInfo;
+use crate::group::wire::fields::NO_STORAGE;
+use crate::group::wire::message::{GroupInfo, Reply};
 use crate::group::wire::messenger::Messenger;
 use crate::objects::FencingToken;
 use crate::raft::GroupStatus;
@@ -31,7 +33,26 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
 
     /// Returns whether a reported group was probably in this node's memory before its restart. Idle clients keep reporting it.
     pub(super) fn has_ended_with_last_run(&self, info: &GroupInfo) -> bool {
-        self.env.peers.may_have_forgotten() && !self.may_return(info) && self.is_absent(info)
+        self.env.peers.may_have_forgotten() && self.has_ended(info)
+    }
+
+    /// Returns whether a group's voter is absent, and is not known to have a disk.
+    pub(super) fn has_ended(&self, info: &GroupInfo) -> bool {
+        !self.may_return(info) && self.is_absent(info)
+    }
+
+    /// Returns whether a voter of this node's last group has returned with its replica, but has yet to open it.
+    pub(super) fn awaits_returned_voter(&self, replies: &[(NodeId, Reply)]) -> bool {
+        let previous = self.state.lock().previous.clone();
+        let Some(info) = previous.filter(|info| self.env.peers.are_all_founders() && self.may_return(info))
+        else {
+            return false;
+        };
+        replies.iter().any(|(node, reply)| {
+            reply.storage == NO_STORAGE
+                && reply.info.is_none()
+                && info.voters.iter().any(|voter| voter.node == *node)
+        })
     }
 
     /// Records whether a live voter of a reported group has a disk, which the membership no longer shows once it is gone.

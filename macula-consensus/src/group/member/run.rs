@@ -449,7 +449,9 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
         let begun = Instant::now();
         let was_too_early = self.is_too_early();
         let replies = self.messenger.discover(targets.clone()).await;
-        let is_inconclusive = was_too_early || self.awaits_replies(&targets, &replies, begun.elapsed());
+        let is_inconclusive = was_too_early
+            || self.awaits_replies(&targets, &replies, begun.elapsed())
+            || self.agent.awaits_returned_voter(&replies);
         if self.messenger.verify_loss().await {
             return self.found([self.agent.my_voter()].into()).await;
         }
