@@ -168,7 +168,12 @@ async fn ask(node: Node, id: NodeId) {
     }
     let outcome = query::ask(&node, id, &[], false).await;
     let has_answered = !matches!(outcome, Err(SiteQueryError::NoAnswer | SiteQueryError::Busy));
-    keeper.monitor.lock().schedule.finish_query(id, has_answered, Instant::now());
+    let health = keeper.roster().entries().get(&id).and_then(|entry| Some(entry.report.as_ref()?.health));
+    let schedule = &mut keeper.monitor.lock().schedule;
+    if let Some(health) = health.filter(|_| outcome.is_ok()) {
+        schedule.note_health(id, health != SiteHealth::Healthy, Instant::now());
+    }
+    schedule.finish_query(id, has_answered, Instant::now());
     keeper.monitor_changed.notify_one();
 }
 

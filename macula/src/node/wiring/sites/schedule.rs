@@ -12,6 +12,9 @@ pub const CUT_OFF_SITES_MIN: usize = 3;
 /// Delays between the queries to one node.
 pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(5));
 
+/// Delay before a node's first report of a problem is confirmed.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(10);
+
 /// Interval at which a node that is cut off checks whether it still is. A silent member can resume without an event.
 const CUT_OFF_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -35,6 +38,8 @@ struct Watched {
     asked: Option<u64>,
     /// Whether a query is scheduled or in progress.
     has_query: bool,
+    /// Whether its last answer reported a problem.
+    has_problem: bool,
     /// The earliest time for the next query, and the delay after another failure.
     next_query: Instant,
     retry_delay: Duration,
@@ -67,6 +72,7 @@ impl Schedule {
             is_online: None,
             asked: None,
             has_query: false,
+            has_problem: false,
             next_query: now,
             retry_delay: BACKOFF.min,
         });
@@ -124,7 +130,7 @@ impl Schedule {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.has_query = false;
         if has_answered {
-            node.next_query = now + BACKOFF.min;
+            node.next_query = node.next_query.max(now + BACKOFF.min);
             node.retry_delay = BACKOFF.min;
         } else {
             node.asked = None;
@@ -132,6 +138,18 @@ impl Schedule {
             node.retry_delay = BACKOFF.after(node.retry_delay);
         }
         self.plan_query(id);
+    }
+
+    /// Records the health in an answer, before the query is [finished](Self::finish_query). A node is asked again after a new
+    /// problem, because it does not report the end of one that was too brief for it to notice, as while it reconnects.
+    pub(crate) fn note_health(&mut self, id: NodeId, has_problem: bool, now: Instant) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        if !std::mem::replace(&mut node.has_problem, has_problem)
+            && has_problem
+            && node.asked.take().is_some()
+        {
+            node.next_query = now + CONFIRMATION_DELAY;
+        }
     }
 
     /// Ends the grace periods that are over, unless this node is cut off.
@@ -227,6 +245,21 @@ mod tests {
     #[test]
     fn a_server_that_loses_all_sites_reports_itself_and_gives_them_time_to_return() {
         assert_eq!(replay(&[4, 0, 0, 0, 1, 3, 3]), "00!!011");
+    }
+
+    #[test]
+    fn a_new_problem_is_confirmed_once() {
+        let id = NodeId::from_bytes([1; 32]);
+        let mut schedule = Schedule::default();
+        let mut now = Instant::now();
+        schedule.observe(id, Presence::Alive(1), now);
+        for next in [Some(now + CONFIRMATION_DELAY), None] {
+            assert_eq!(schedule.next_query(now), Some(id));
+            schedule.note_health(id, true, now);
+            schedule.finish_query(id, true, now);
+            assert_eq!(schedule.deadline(GRACE), next);
+            now += CONFIRMATION_DELAY;
+        }
     }
 
     #[test]
