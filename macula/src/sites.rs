@@ -11,7 +11,7 @@ mod monitor;
 mod query;
 mod reporting;
 mod retire;
-pub(crate) mod undelivered;
+mod undelivered;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -17,8 +17,6 @@ use macula_trust::{
 use crate::Operator;
 use crate::node::wiring::enrolment::provenance;
 use crate::node::wiring::segments;
-use crate::node::wiring::sites::succession::ClonedBoard;
-use crate::sites::undelivered::LeftInSessions;
 use crate::{Answer, Error, Node};
 
 /// A handle for managing the certificates, tickets and authority of a node's mesh. Returned by
@@ -46,7 +44,7 @@ use crate::{Answer, Error, Node};
 /// ```
 #[derive(Clone)]
 pub struct Mesh {
-    pub(super) node: Node,
+    pub(crate) node: Node,
 }
 
 /// Information about a mesh that has an authority.
@@ -240,23 +238,6 @@ impl Mesh {
     /// Returns the nodes that are [marked for replacement](BoardDecision::Replace) and not yet retired, each with its scope.
     pub fn replaced_boards(&self) -> Vec<(NodeId, String)> {
         self.node.manager().map(|manager| manager.replaced_boards()).unwrap_or_default()
-    }
-
-    /// Makes the [clone](crate::sites::Site::clones) of a site its board, with the messages in its outbox. This node then refuses
-    /// the original instead. The original's sessions are not handed over, and the node's health warns of that.
-    ///
-    /// # Errors
-    /// [`Error::Mesh`] if the site is online, or unless this node has lately refused exactly one clone of it.
-    pub fn adopt_clone(&self, site: NodeId) -> Answer<ClonedBoard> {
-        let node = self.node.clone();
-        self.node.on_node(async move {
-            let sessions = LeftInSessions::of_original(&node, site);
-            let adopted = node.inner.sites.adopt_clone(site).await?;
-            if let Some(sessions) = sessions {
-                sessions.record(&node);
-            }
-            Ok(adopted)
-        })
     }
 
     /// Records a decision about a board and the scope `name`. It applies to the fleet tickets of this node.

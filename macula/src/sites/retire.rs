@@ -12,8 +12,9 @@ use macula_stream::{Backlog, DurableError, GATEWAY_SUBSCRIPTION};
 use macula_trust::MeshError;
 use tokio::time::timeout;
 
-use super::undelivered;
+use super::{ClonedBoard, undelivered};
 use crate::gateway::{HandoverStep, is_site_will_id};
+use crate::mesh::Mesh;
 use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time for the membership to expel a revoked node.
@@ -175,6 +176,25 @@ async fn clear_wills(node: &Node, site: NodeId, scope: &str) -> Result<(), Error
         }
     }
     Ok(())
+}
+
+impl Mesh {
+    /// Makes the [clone](super::Site::clones) of a site its board, with the messages in its outbox. This node then refuses
+    /// the original instead. The original's sessions are not handed over, and the node's health warns of that.
+    ///
+    /// # Errors
+    /// [`Error::Mesh`] if the site is online, or unless this node has lately refused exactly one clone of it.
+    pub fn adopt_clone(&self, site: NodeId) -> Answer<ClonedBoard> {
+        let node = self.node.clone();
+        self.node.on_node(async move {
+            let sessions = undelivered::LeftInSessions::of_original(&node, site);
+            let adopted = node.inner.sites.adopt_clone(site).await?;
+            if let Some(sessions) = sessions {
+                sessions.record(&node);
+            }
+            Ok(adopted)
+        })
+    }
 }
 
 fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {

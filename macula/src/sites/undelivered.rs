@@ -26,7 +26,7 @@ pub(super) struct Undelivered {
 }
 
 /// The messages that may remain in the sessions of a board.
-pub(crate) struct LeftInSessions {
+pub(super) struct LeftInSessions {
     board: NodeId,
     site: String,
     handover: Option<SessionHandover>,
@@ -112,7 +112,7 @@ impl Undelivered {
 
 impl LeftInSessions {
     /// Like [`of`](Self::of), for a board that its clone succeeds. Returns `None` if it has no persistent sessions.
-    pub(crate) fn of_original(node: &Node, board: NodeId) -> Option<Self> {
+    pub(super) fn of_original(node: &Node, board: NodeId) -> Option<Self> {
         let has_sessions =
             node.operator().backlogs().iter().any(|it| it.owner == board && it.name == GATEWAY_SUBSCRIPTION);
         has_sessions.then(|| Self::of(node, board, None))
@@ -128,7 +128,7 @@ impl LeftInSessions {
     }
 
     /// Counts the messages that are known to be missing as lost, and warns if there may be others.
-    pub(crate) fn record(self, node: &Node) {
+    pub(super) fn record(self, node: &Node) {
         let Self { board, site, handover, reported, is_present } = self;
         let known = handover.map(|it| it.missing_messages).or(reported.filter(|_| is_present));
         let doubt = match (handover, reported) {

@@ -285,18 +285,6 @@ async fn longest_duration_works_as_a_timeout() {
         .unwrap();
 }
 
-#[tokio::test]
-async fn longest_duration_works_for_a_publisher_without_an_outbox() {
-    let folder = tempfile::tempdir().unwrap();
-    let first = Node::builder().listen("127.0.0.1:0").data_dir(folder.path()).start().await.unwrap();
-    let _archive = first.durable_subscription("archive", "news").await.unwrap();
-    let node = Node::builder().listen("127.0.0.1:0").seed(&addr_of(&first)).start().await.unwrap();
-    macula_testkit::wait_until("the subscription is known", || !node.operator().backlogs().is_empty()).await;
-    let message = macula::Publish::new("news", "text").unwrap();
-    in_time("the acknowledgement", node.publish_acknowledged(message, Duration::MAX)).await.unwrap();
-    first.shutdown().await;
-}
-
 /// Starts a node at the address `number`, which is the seed of the one before it.
 async fn in_ring(network: &MemoryNetwork, number: usize, expected: usize, folder: Option<&Path>) -> Node {
     let address = |number: usize| format!("10.9.0.{}:4000", number % 3 + 1);

@@ -46,5 +46,6 @@ mod state_in_sites;
 mod supervision;
 mod support;
 mod trace;
+mod volatile;
 #[cfg(feature = "backup")]
 mod votes;
