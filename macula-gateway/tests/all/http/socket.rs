@@ -369,9 +369,9 @@ async fn unread_responses_are_bounded() {
     let (mut slow, _) = Client::connect(gateway.addr, json!({})).await;
     for id in 0..CALLS {
         slow.send(json!({ "id": id + 2, "do": "call", "procedure": "load.large" })).await;
+        // A connection refuses the calls beyond 64 in flight without running them.
+        in_time("the call", called.acquire()).await.unwrap().forget();
     }
-    let all = u32::try_from(CALLS).unwrap();
-    let _all = in_time("all calls", called.acquire_many(all)).await.unwrap();
     // Other clients are still served.
     let (mut quick, _) = Client::connect(gateway.addr, json!({})).await;
     for id in 2..10 {
