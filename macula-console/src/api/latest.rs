@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use super::legacy::History;
 use super::{ErrorInfo, JobReceipt, Payload};
 
 /// One line of `GET /v1/subscribe`. The first line is `subscribed`.

@@ -27,6 +27,10 @@ pub struct GossipFile {
     journal: Arc<Mutex<JournaledFile>>,
 }
 
+// Released programs rely on these traits, which the mutex lacks.
+impl std::panic::UnwindSafe for GossipFile {}
+impl std::panic::RefUnwindSafe for GossipFile {}
+
 impl GossipFile {
     /// Creates a handle to the file at `path`, which need not exist.
     pub fn new(path: impl Into<PathBuf>) -> Self {
