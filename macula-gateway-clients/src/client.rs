@@ -63,6 +63,8 @@ pub struct Client {
     pub keep_alive_secs: OnceLock<u16>,
     /// The session id of an HTTP or WebSocket client, set once it has a session.
     pub session_id: OnceLock<Box<str>>,
+    /// The name that an anonymous MQTT client has given, set if it would count once it is that of a user.
+    pub ignored_name: OnceLock<Box<str>>,
     pub proof: Authentication,
     /// The certificate that the listener requires in addition to `proof`.
     pub required_chain: Option<Box<ClientChain>>,
@@ -287,6 +289,7 @@ impl Clients {
             version: OnceLock::new(),
             keep_alive_secs: OnceLock::new(),
             session_id: OnceLock::new(),
+            ignored_name: OnceLock::new(),
             proof,
             required_chain,
             origin,

@@ -190,10 +190,9 @@ impl Hub {
             self.users.reload();
         }
         let Identity { user, proof, required_chain } = self.identify(login).await?;
+        let is_anonymous = matches!(proof, Authentication::Anonymous { .. } | Authentication::OpenListener);
         // Guard against DNS rebinding: any web page can point its host name at this machine and send any user name.
-        if login.peer.has_unknown_host
-            && matches!(proof, Authentication::Anonymous { .. } | Authentication::OpenListener)
-        {
+        if login.peer.has_unknown_host && is_anonymous {
             return Err(SignInError::UnknownHost);
         }
         let rights = self.users.rights(&user, login.client_id);
@@ -211,6 +210,11 @@ impl Hub {
             ended: self.stop.child_token(),
         };
         let client = self.clients.add(new, connection);
+        if let Some(name) = login.name.filter(|_| is_anonymous && login.protocol == Protocol::Mqtt)
+            && login.peer.methods.is_none_or(|methods| methods.password)
+        {
+            let _ = client.ignored_name.set(name.into());
+        }
         // Check again, since the password may have changed during hashing. `refresh` handles any later change.
         if matches!(client.proof, Authentication::Password(_)) && !self.is_still_valid(&user, &client.proof) {
             return Err(SignInError::Wrong);
@@ -387,6 +391,9 @@ impl Hub {
             }
             if !self.is_still_valid(client.user(), proof) {
                 self.revoke(&client, self.why_rejected(&client));
+            } else if client.ignored_name.get().is_some_and(|name| self.users.get(name).is_some()) {
+                // Sessions belong to users. The client would miss the messages in its own until its next connection.
+                self.revoke(&client, Revocation::UserAdded);
             } else if client
                 .required_chain
                 .as_deref()

@@ -404,6 +404,17 @@ async fn a_restored_will_is_discarded_if_its_anonymous_device_returns_with_a_use
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_whose_name_was_ignored_is_disconnected_once_that_user_exists() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut plug = subscriber(&gateway, Connect { user: Some("plug"), ..persistent("plug") }).await;
+    let mut other = subscriber(&gateway, Connect { user: Some("other"), ..persistent("other") }).await;
+    gateway.node().operator().gateway().unwrap().set_user("plug", Some("secret")).unwrap();
+    assert_eq!(plug.next().await[0], 0xE0);
+    expect_nothing(&mut other).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_replicated_will_is_discarded_if_the_device_returns_with_another_id() {
     let sites = Sites::new(10_000);
     let [a, b, c] = sites.start().await;
