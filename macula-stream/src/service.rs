@@ -357,6 +357,14 @@ impl<T: Transport> Durable<T> {
         self.shared.claims_granted().await;
     }
 
+    /// Counts the messages that the proxy has collected for a replaced board's clients, and to which none has subscribed.
+    ///
+    /// # Errors
+    /// [`DurableError::Storage`] if the disk fails.
+    pub async fn count_collected(&self, realm: &Realm) -> Result<u64, DurableError> {
+        self.shared.count_collected(realm).await
+    }
+
     /// Returns the sequence number of the last message that the proxy would get again after a power cut, or 0.
     pub fn repeatable_proxy_sequence(&self) -> u64 {
         self.shared.store.ledger().repeatable_for_proxy()

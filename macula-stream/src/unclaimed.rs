@@ -10,6 +10,7 @@
 //! A board that replaces another [collects](collect) in this way until the queue expires. After the first day, only a pattern
 //! that no client has used yet gets the messages, or a client that changes its identifier would repeat weeks of commands.
 
+use std::collections::HashSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use macula_proto::{Name, Realm, wire};
@@ -83,8 +84,12 @@ pub(crate) fn collect(ledger: &mut Ledger, realm: &Realm, proxy: ReaderId, patte
 
 /// Returns the patterns for which the proxy [collects](collect).
 pub(crate) fn collected_patterns<'a>(ledger: &'a Ledger, realm: &Realm) -> &'a [String] {
-    let queue = find_subscription(ledger, realm, &format!("{UNCLAIMED_PREFIX}{GATEWAY_SUBSCRIPTION}"));
-    queue.and_then(|id| ledger.reader(id)?.collection()).map_or(&[], |claims| &claims.collected)
+    collection(ledger, realm).map_or(&[], |(_, claims)| &claims.collected)
+}
+
+fn collection<'a>(ledger: &'a Ledger, realm: &Realm) -> Option<(ReaderId, &'a Claims)> {
+    let queue = find_subscription(ledger, realm, &format!("{UNCLAIMED_PREFIX}{GATEWAY_SUBSCRIPTION}"))?;
+    Some((queue, ledger.reader(queue)?.collection()?))
 }
 
 /// Restarts a queue's idle time, unless that measures the duration of a collection.
@@ -108,10 +113,7 @@ pub(crate) fn count_uncollected(shared: &Shared, ledger: &mut Ledger, queue: Rea
     else {
         return;
     };
-    let mut patterns = [claims.granted.as_slice(), &claims.requested].concat();
-    // A client that has subscribed before the collection began has made no claim.
-    patterns.extend(shared.client_patterns.lock().iter().map(Pattern::to_string));
-    let is_claimed = matcher(&patterns);
+    let is_claimed = matcher(&shared.claimed_patterns(claims));
     let lost = topics.iter().filter(|topic| !is_claimed(topic)).count();
     ledger.count_dropped(queue, lost as u64, DropReason::Full);
 }
@@ -134,6 +136,38 @@ impl Shared {
     pub(crate) fn is_collecting(&self, ledger: &Ledger, realm: &Realm) -> bool {
         self.collection_secs.load(Relaxed) > 0
             || self.matcher.boundary.0.is_some() && !collected_patterns(ledger, realm).is_empty()
+    }
+
+    /// Returns the patterns to which clients have subscribed since a collection began, or before that and without a claim.
+    fn claimed_patterns(&self, claims: &Claims) -> Vec<String> {
+        let mut patterns = [claims.granted.as_slice(), &claims.requested].concat();
+        patterns.extend(self.client_patterns.lock().iter().map(Pattern::to_string));
+        patterns
+    }
+
+    /// Counts the [collected](collect) messages to which no client has subscribed.
+    pub(crate) async fn count_collected(&self, realm: &Realm) -> Result<u64, DurableError> {
+        let (queue, patterns) = {
+            let ledger = self.store.ledger();
+            let Some((queue, claims)) = collection(&ledger, realm) else { return Ok(0) };
+            (queue, self.claimed_patterns(claims))
+        };
+        let is_claimed = matcher(&patterns);
+        self.store.sync().await?;
+        let mut position = Position::front(queue);
+        // A backlog that was copied and then moved has arrived twice.
+        let mut positions = HashSet::new();
+        loop {
+            let entries = self.store.read(&mut position, READ_BYTES).await?;
+            if entries.is_empty() {
+                return Ok(positions.len() as u64);
+            }
+            for entry in entries {
+                if Content::decode(&entry.message).is_some_and(|content| !is_claimed(&content.topic)) {
+                    positions.insert(entry.origin.as_ref().map(|origin| (origin.run, origin.sequence)));
+                }
+            }
+        }
     }
 
     pub(crate) async fn claims_granted(&self) {
@@ -262,7 +296,7 @@ fn change_claims(ledger: &mut Ledger, queue: ReaderId, change: impl FnOnce(&mut 
 }
 
 /// Returns a function that tells whether any of `patterns` matches a topic.
-fn matcher(patterns: &[String]) -> impl Fn(&Name) -> bool {
+fn matcher(patterns: &[String]) -> impl Fn(&Name) -> bool + use<> {
     let mut index = Trie::new();
     for pattern in patterns.iter().filter_map(|text| text.parse().ok()) {
         index.insert(&pattern, (), ());

@@ -349,6 +349,7 @@ impl<'a> Receiver<'a> {
             return Err(SessionError::Refused);
         }
         let mut missed = 0;
+        let is_successor = self.is_proxy && self.shared.is_assigned_a_proxy();
         let mut ledger = store.ledger();
         if self.is_proxy && self.from != self.shared.me && self.shared.proxy_pause().is_some() {
             return Ok(false);
@@ -359,8 +360,9 @@ impl<'a> Receiver<'a> {
         }
         let now = message_clock.stamp(&mut ledger);
         let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
-        let keeps_all =
-            is_for_lost_proxy || (self.is_proxy && self.shared.is_collecting(&ledger, &self.realm));
+        let keeps_all = is_for_lost_proxy
+            || is_successor
+            || (self.is_proxy && self.shared.is_collecting(&ledger, &self.realm));
         let mut unclaimed_queue = None;
         let mut claimed = 0;
         let mut uncollected = Vec::new();

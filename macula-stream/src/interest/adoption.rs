@@ -123,6 +123,28 @@ impl Shared {
             self.adoption_versions.send_replace(versions);
         }
     }
+
+    /// Turns the backlog of a proxy that has moved into an inherited one, if its successor's begins earlier. A moved backlog is
+    /// sent first, and would overtake the messages that were held back for a new board while the old one took them.
+    pub(super) fn merge_moved_backlog(&self, ledger: &mut Ledger, moved: ReaderId) {
+        let is_due = |it: &&Reader| it.destination.definition.is_proxy() && !it.is_drained();
+        let Some(source) = ledger.reader(moved).filter(is_due) else { return };
+        let is_heir = |Reader { destination, progress, .. }: &Reader| {
+            let patterns = &destination.definition.patterns;
+            !destination.is_closed
+                && !destination.is_inherited()
+                && destination.target().is_some_and(|it| Some(it) == source.destination.target())
+                && progress.cursor.index < source.progress.cursor.index
+                && source.destination.definition.patterns.iter().all(|pattern| patterns.contains(pattern))
+        };
+        let Some((heir, _)) = ledger.readers().find(|(_, it)| !it.is_drained() && is_heir(it)) else {
+            return;
+        };
+        let tail = source.tail;
+        inherit(ledger, self.me, heir, moved);
+        ledger.advance(moved, tail, 0);
+        self.store.wake_reader(heir);
+    }
 }
 
 /// Returns the backlogs of the proxies that `heir` has adopted, directly or through others, by directives that are new to

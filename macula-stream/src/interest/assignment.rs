@@ -17,6 +17,21 @@ use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, node_key};
 use crate::unclaimed::COLLECTION_SECS;
 
+/// A subscription that is assigned to this node, and has not moved yet.
+pub(super) struct Assignment {
+    realm: Realm,
+    pub(super) owner: NodeId,
+    pub(super) name: Name,
+    /// Whether it is a proxy whose backlog this node has copied, and cannot move while its owner may return.
+    is_adopted: bool,
+}
+
+impl Assignment {
+    pub(super) fn is_proxy(&self) -> bool {
+        self.name.as_str() == GATEWAY_SUBSCRIPTION
+    }
+}
+
 impl Shared {
     /// Lets `successor` take over the subscriptions of `owner` that have this name. Returns the new announcement.
     pub(crate) fn assign(
@@ -110,21 +125,19 @@ impl Shared {
     /// Takes over each subscription that is assigned to this node, if this node has one of the same name. Returns the
     /// new announcement.
     pub(crate) fn follow_assignments(&self) -> Option<Announcement> {
-        let assigned = self.pending_assignments();
+        let mut assigned = self.assignments();
         // A site's new board has yet to meet most clients of the old one.
         let mut announcement = None;
         if let Some(scope) = &self.matcher.boundary.0
-            && assigned.iter().any(|(_, _, name)| name.as_str() == GATEWAY_SUBSCRIPTION)
+            && assigned.iter().any(Assignment::is_proxy)
         {
             self.collection_secs.store(COLLECTION_SECS, Release);
             announcement = self.start_collecting(scope.realm());
         }
-        let ready = assigned.into_iter().filter(|(realm, _, name)| self.find_local(realm, name).is_some());
+        assigned.retain(|it| !it.is_adopted && self.find_local(&it.realm, &it.name).is_some());
         // A move that is not possible yet, such as that of a running gateway's backlog, is tried again later.
-        ready
-            .filter_map(|(realm, owner, name)| self.take_over(&realm, owner, &name).ok()?)
-            .last()
-            .or(announcement)
+        let moved = assigned.iter().filter_map(|it| self.take_over(&it.realm, it.owner, &it.name).ok()?);
+        moved.last().or(announcement)
     }
 
     /// Returns whether this node is a site and `owner` cannot return. The backlog of its proxy is then moved instead of
@@ -133,12 +146,11 @@ impl Shared {
         self.matcher.boundary.0.is_some() && owner != self.me && self.is_barred(realm, owner)
     }
 
-    fn is_barred(&self, realm: &Realm, peer: NodeId) -> bool {
+    pub(super) fn is_barred(&self, realm: &Realm, peer: NodeId) -> bool {
         self.gate.check_further(Access { peer, realm, action: Action::Enter }).is_err()
     }
 
-    /// Returns the subscriptions that are assigned to this node and have not moved yet.
-    pub(super) fn pending_assignments(&self) -> Vec<(Realm, NodeId, Name)> {
+    pub(super) fn assignments(&self) -> Vec<Assignment> {
         let table = self.table.lock();
         let me = node_key(self.me.as_bytes());
         let is_for_me = |directive: &DurableOrder| {
@@ -148,7 +160,6 @@ impl Shared {
             return Vec::new();
         }
         let directives = Directives::of(self, &table);
-        // A proxy's backlog is copied instead of moved, so only this node's own directive shows that it is done.
         let has_adopted = |assignment: &DurableOrder| {
             table.get(&self.me).into_iter().flat_map(|own| &own.list.orders).any(|directive| {
                 directive.action() == DurableAction::Adopt
@@ -160,11 +171,13 @@ impl Shared {
             let owner = destination.remote_owner().filter(|owner| *owner != self.me)?;
             let assignment = directives.assignment(owner, destination.subscription, destination, self.me)?;
             let realm = Realm::from_wire(&destination.realm).ok()?;
-            let is_done = match destination.definition.is_proxy() && !self.may_replace(&realm, owner) {
-                true => has_adopted(assignment),
-                false => directives.verdict(owner, destination.subscription, destination).moved_to.is_some(),
-            };
-            (!is_done).then_some((realm, owner, destination.definition.name.parse().ok()?))
+            let is_adopted = destination.definition.is_proxy()
+                && !self.may_replace(&realm, owner)
+                && has_adopted(assignment);
+            let has_moved =
+                directives.verdict(owner, destination.subscription, destination).moved_to.is_some();
+            let name = destination.definition.name.parse().ok()?;
+            (!has_moved).then_some(Assignment { realm, owner, name, is_adopted })
         };
         self.store.ledger().readers().filter_map(|(_, reader)| pending(&reader.destination)).collect()
     }

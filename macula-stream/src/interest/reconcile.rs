@@ -188,6 +188,7 @@ impl Shared {
             .collect();
         for (id, successor) in successors {
             ledger.change_destination(id, |destination| destination.successor = successor);
+            self.merge_moved_backlog(ledger, id);
         }
     }
 

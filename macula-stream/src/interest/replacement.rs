@@ -11,6 +11,7 @@ use macula_pubsub::Pattern;
 use tokio::time::{Instant, sleep};
 
 use super::announcement::Announcement;
+use super::assignment::Assignment;
 use super::registry::find_subscription;
 use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::service::Shared;
@@ -52,6 +53,12 @@ impl Shared {
         patterns
     }
 
+    /// Returns whether this node is a site to which another board's proxy is assigned. Publishers may learn that it has adopted
+    /// the backlog before it [starts collecting](Self::start_collecting).
+    pub(crate) fn is_assigned_a_proxy(&self) -> bool {
+        self.matcher.boundary.0.is_some() && self.assignments().iter().any(Assignment::is_proxy)
+    }
+
     /// Returns whether the proxy collects messages for a predecessor's clients, or may be about to.
     pub(crate) fn is_replacement(&self, realm: &Realm) -> bool {
         self.matcher.boundary.0.is_some()
@@ -77,14 +84,12 @@ impl Shared {
     /// Returns whether the forwarder of a board's proxy must wait for `delay`, because the board takes part in a replacement.
     pub(crate) fn holds_back(&self, reader: ReaderId, delay: Duration) -> bool {
         let is_proxy = |it: &Destination| it.definition.is_proxy() && !it.is_closed && !it.is_inherited();
-        let owner = self
-            .store
-            .ledger()
-            .reader(reader)
-            .filter(|it| is_proxy(&it.destination))
-            .and_then(|it| it.destination.remote_owner());
-        let Some(board) = owner else { return false };
-        let predecessors = self.boards_in_handover(board);
+        let owner =
+            self.store.ledger().reader(reader).filter(|it| is_proxy(&it.destination)).and_then(|it| {
+                it.destination.remote_owner().zip(Realm::from_wire(&it.destination.realm).ok())
+            });
+        let Some((board, realm)) = owner else { return false };
+        let predecessors = self.boards_in_handover(&realm, board);
         let is_awaited = |it: &Destination| {
             is_proxy(it) && it.remote_owner().is_some_and(|old| predecessors.contains(&old))
         };
@@ -104,7 +109,7 @@ impl Shared {
     /// A server assigns the backlog after it has delivered the old board's sessions, which have the older messages. The new
     /// board therefore waits for both the assignment and its adoption. An old board that returns between the two waits as
     /// well, or it would take messages that the new one has yet to inherit.
-    fn boards_in_handover(&self, board: NodeId) -> Vec<NodeId> {
+    fn boards_in_handover(&self, realm: &Realm, board: NodeId) -> Vec<NodeId> {
         let marked = self.replacement_of.get().and_then(|lookup| lookup(&board));
         let table = self.table.lock();
         let key = |node: &NodeId| node_key(node.as_bytes());
@@ -116,7 +121,9 @@ impl Shared {
         let has_adopted = |new: &NodeId, old: &NodeId| orders_of(new).any(|it| it.owner == key(old));
         let mut boards: Vec<NodeId> =
             assigned_to(&board).filter_map(|it| Some(table.by_key(it.owner)?.owner)).collect();
-        boards.retain(|old| !self.liveness.is_present(old) && !has_adopted(&board, old));
+        // A retired board that still runs remains a member for a moment.
+        let is_gone = |old: &NodeId| !self.liveness.is_present(old) || self.is_barred(realm, *old);
+        boards.retain(|old| is_gone(old) && !has_adopted(&board, old));
         if let Some((old, new)) = marked {
             let must_wait = match assigned_to(&new).any(|it| it.owner == key(&old)) {
                 true => !has_adopted(&new, &old),
@@ -153,10 +160,10 @@ impl Shared {
     /// Returns the patterns of the proxy's predecessors, as far as the scope's lists and the policy allow them now.
     fn predecessor_patterns(&self, realm: &Realm) -> Vec<String> {
         let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
-        let assigned = self.pending_assignments();
+        let assigned = self.assignments();
         let ledger = self.store.ledger();
         let mut texts = unclaimed::collected_patterns(&ledger, realm).to_vec();
-        for (_, owner, name) in assigned.iter().filter(|(_, _, name)| name.as_str() == GATEWAY_SUBSCRIPTION) {
+        for Assignment { owner, name, .. } in assigned.iter().filter(|it| it.is_proxy()) {
             for (_, destination) in self.named(&ledger, realm, *owner, name).unwrap_or_default() {
                 texts.extend_from_slice(&destination.definition.patterns);
             }

@@ -172,7 +172,7 @@ impl Operator<'_> {
 
     /// Returns the [losses](Self::losses) and forgets them.
     pub fn clear_losses(self) -> Vec<Loss> {
-        self.node.inner.sites.replacements.lock().clear();
+        self.node.inner.sites.clear_warnings();
         self.node.inner.core.durable.clear_losses()
     }
 

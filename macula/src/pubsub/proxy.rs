@@ -284,6 +284,14 @@ impl Proxy<'_> {
         self.node.inner.core.durable.claims_granted().await;
     }
 
+    /// Counts the messages that this node has collected for a replaced board's clients, and to which none has subscribed.
+    ///
+    /// # Errors
+    /// [`Error::Durable`] if the disk fails.
+    pub async fn count_collected(self) -> Result<u64, Error> {
+        Ok(self.node.inner.core.durable.count_collected(&self.node.realm()).await?)
+    }
+
     /// Returns the sequence number of the last message that the proxy's subscription would deliver again after a power cut,
     /// or 0 if there is none.
     pub fn repeatable_sequence(self) -> u64 {

@@ -10,7 +10,7 @@ use macula_proto::{Name, NodeId, report};
 use macula_pubsub::RetainedEntry;
 use macula_stream::{Backlog, DurableError, GATEWAY_SUBSCRIPTION};
 use macula_trust::MeshError;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{ClonedBoard, undelivered};
 use crate::gateway::{HandoverStep, is_site_will_id};
@@ -19,6 +19,9 @@ use crate::{Answer, Error, Node, Operator};
 
 /// Maximum time for the membership to expel a revoked node.
 const EXPULSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum time for a new board to announce the patterns of the one that it replaces.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The outcome of [`Operator::retire_site`]. It covers this node, since the others follow on their own.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -117,6 +120,7 @@ impl Operator<'_> {
             for backlog in backlogs {
                 node.operator().assign_durable(backlog.realm, site, &backlog.name, successor).await?;
             }
+            let _ = timeout(TAKEOVER_TIMEOUT, until_patterns_taken(&node, site, successor)).await;
             let has_stopped = !has_sessions || handover.is_some_and(|handover| handover.is_final);
             let outbox = boxed(undelivered::drain(&node, site, has_stopped)).await;
             let sessions = has_sessions.then(|| undelivered::LeftInSessions::of(&node, site, handover));
@@ -151,6 +155,22 @@ pub(super) fn order_replacements(node: &Node) {
             others.find(|new| old == *board || new == board).map(|new| (old, new))
         })
     });
+}
+
+/// Waits until the sessions of `successor` get all commands for those of `site`, for which its retirement ends the storing.
+async fn until_patterns_taken(node: &Node, site: NodeId, successor: NodeId) {
+    let patterns = |board| {
+        let sessions = backlogs_for(node, board).into_iter().filter(|it| it.name == GATEWAY_SUBSCRIPTION);
+        Vec::from_iter(sessions.flat_map(|it| it.patterns))
+    };
+    let wanted = patterns(site);
+    loop {
+        let taken = patterns(successor);
+        if wanted.iter().all(|pattern| taken.contains(pattern)) {
+            return;
+        }
+        sleep(TAKEOVER_TIMEOUT / 50).await;
+    }
 }
 
 fn check_retirable(node: &Node, site: NodeId, forced: bool) -> Result<(), MeshError> {
@@ -197,7 +217,7 @@ impl Mesh {
     }
 }
 
-fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {
+pub(super) fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {
     let mut backlogs = node.operator().backlogs();
     backlogs.retain(|backlog| backlog.owner == site && backlog.moved_to.is_none());
     backlogs

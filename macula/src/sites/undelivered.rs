@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use macula_proto::{NodeId, report};
 use macula_stream::{DropReason, GATEWAY_SUBSCRIPTION};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use super::retire::backlogs_for;
 use super::{Site, SiteState, query};
 use crate::Node;
 use crate::diagnostics::NodeEvent;
 use crate::gateway::SessionHandover;
-use crate::node::wiring::sites::ReplacementWarning;
 
 /// Time in which a running board's outbox has to shrink.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(5);
@@ -75,14 +75,8 @@ pub(super) fn on_peer_refused(node: &Node, event: &NodeEvent) {
             "a retired board of {site} is still running, and the messages of its devices reach nobody else: switch off {}",
             board.short()
         );
-        warn(node, message);
+        node.inner.sites.warn(board, message);
     }
-}
-
-fn warn(node: &Node, message: String) {
-    let mut warnings = node.inner.sites.replacements.lock();
-    warnings.retain(|earlier| earlier.message != message);
-    warnings.push(ReplacementWarning { message, at: Instant::now() });
 }
 
 impl Undelivered {
@@ -96,7 +90,7 @@ impl Undelivered {
                 "the old board of {site} was offline when it was replaced, so any messages in its outbox are lost \
                  (it last reported {messages})"
             );
-            warn(node, message);
+            node.inner.sites.warn(board, message);
         }
         report!(
             node.inner.core.events,
@@ -113,8 +107,7 @@ impl Undelivered {
 impl LeftInSessions {
     /// Like [`of`](Self::of), for a board that its clone succeeds. Returns `None` if it has no persistent sessions.
     pub(super) fn of_original(node: &Node, board: NodeId) -> Option<Self> {
-        let has_sessions =
-            node.operator().backlogs().iter().any(|it| it.owner == board && it.name == GATEWAY_SUBSCRIPTION);
+        let has_sessions = backlogs_for(node, board).iter().any(|it| it.name == GATEWAY_SUBSCRIPTION);
         has_sessions.then(|| Self::of(node, board, None))
     }
 
@@ -151,7 +144,7 @@ impl LeftInSessions {
         }
         let is_exact = doubt.is_none();
         if let Some(doubt) = doubt {
-            warn(node, format!("the old board of {site} {doubt}"));
+            node.inner.sites.warn(board, format!("the old board of {site} {doubt}"));
         }
         report!(
             node.inner.core.events,

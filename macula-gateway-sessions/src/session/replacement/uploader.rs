@@ -52,6 +52,8 @@ pub(super) struct Uploader {
 struct Inventory {
     sessions: Vec<(SessionVersion, Arc<Session>)>,
     is_final: bool,
+    /// Number of an earlier board's commands that still wait for their clients. Only a final inventory counts them.
+    collected: u64,
 }
 
 /// The outcome of one update.
@@ -115,7 +117,8 @@ impl Uploader {
             return;
         }
         // After a restart, the board may accept messages without ever reaching a server again.
-        let inventory = Inventory { is_final: !is_restarting, ..self.final_inventory().await };
+        let mut inventory = self.final_inventory().await;
+        inventory.is_final &= !is_restarting;
         let within = operator.config().state.handover_timeout / 2;
         let updating = async {
             for server in servers {
@@ -187,7 +190,7 @@ impl Uploader {
         let mut sessions: Vec<_> =
             self.host.all().into_iter().filter_map(|it| Some((version(&it)?, it))).collect();
         macula_proto::sort::by_key(&mut sessions, |(version, _)| version.messages);
-        Inventory { sessions, is_final: false }
+        Inventory { sessions, is_final: false, collected: 0 }
     }
 
     /// Makes other nodes keep their further messages, and waits for the earlier ones.
@@ -198,7 +201,9 @@ impl Uploader {
         let has_replicas = self.host.replication().has_replicas();
         let unreplicated =
             if has_replicas { boxed(self.host.depart(SETTLE_TIMEOUT)).await } else { Vec::new() };
-        let mut inventory = Inventory { is_final: true, ..self.inventory() };
+        let collected = boxed(self.host.node().operator().proxy().count_collected()).await;
+        let is_final = collected.is_ok();
+        let mut inventory = Inventory { is_final, collected: collected.unwrap_or(0), ..self.inventory() };
         for (version, session) in inventory.sessions.iter_mut().filter(|_| has_replicas) {
             let label = session.name.label();
             version.is_replicated = unreplicated.iter().all(|(name, _)| *name != label);
@@ -247,7 +252,8 @@ impl Uploader {
     async fn list(&self, server: NodeId, inventory: &Inventory) -> Result<Option<WantedSessions>, String> {
         let mut sessions = inventory.versions();
         let excess = sessions.len().saturating_sub(SESSIONS_MAX);
-        let unlisted = sessions.drain(..excess).map(|version| version.messages).sum();
+        let unlisted =
+            sessions.drain(..excess).map(|version| version.messages).sum::<u64>() + inventory.collected;
         let number = self.lists_sent.fetch_add(1, Relaxed);
         let request = Request::List(SessionList { number, is_final: inventory.is_final, sessions, unlisted });
         let response =

@@ -16,9 +16,6 @@ use crate::{Node, NodeId};
 /// Time for which a subscribing node must be absent before another one counts as its replacement.
 const REPLACED_AFTER: Duration = Duration::from_secs(3);
 
-/// Time for which a replaced board's outbox is reported.
-const REPLACEMENT_WARNING_LIFETIME: Duration = Duration::from_hours(24);
-
 impl Node {
     pub(super) fn durable_checks(&self) -> Vec<HealthFinding> {
         let durable = &self.inner.core.durable;
@@ -130,8 +127,6 @@ fn loss_facts(loss: Loss) -> LossFacts {
 }
 
 fn replacement_warnings(node: &Node) -> Vec<HealthFinding> {
-    let mut warnings = node.inner.sites.replacements.lock();
-    warnings.retain(|it| it.at.elapsed() < REPLACEMENT_WARNING_LIFETIME);
     let advice = "check the site's history for a gap; `macula_ctl durable losses --clear` ends this warning";
-    warnings.iter().map(|it| Finding::warning(name::DURABLE, it.message.clone(), advice)).collect()
+    node.inner.sites.warnings().into_iter().map(|it| Finding::warning(name::DURABLE, it, advice)).collect()
 }

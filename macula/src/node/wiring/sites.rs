@@ -20,7 +20,7 @@ use macula_transport::{Arrival, BoardVerdict, Transport as _};
 use macula_trust::{CertificateManager, MeshError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use self::roster::{Occasion, Roster, Sighting, Unsaved};
@@ -59,13 +59,6 @@ pub(crate) struct SiteKeeper {
     pub(crate) monitor: Mutex<Monitor>,
     /// Wakes the monitor's task when its deadlines may have changed.
     pub(crate) monitor_changed: Notify,
-    pub(crate) replacements: Mutex<Vec<ReplacementWarning>>,
-}
-
-/// A warning that a replaced board may have held messages.
-pub(crate) struct ReplacementWarning {
-    pub(crate) message: String,
-    pub(crate) at: Instant,
 }
 
 /// The state of `fleet.monitor`.
@@ -105,7 +98,6 @@ impl SiteKeeper {
             changed: Notify::new(),
             monitor: Mutex::default(),
             monitor_changed: Notify::new(),
-            replacements: Mutex::default(),
             queries: Semaphore::new(QUERIES_MAX),
         };
         drop(keeper.updated());
@@ -136,7 +128,7 @@ impl SiteKeeper {
         let Some(change) = change else { return verdict };
         roster.mark_unsaved(
             &peer,
-            if matches!(change, Change::Cloned(_)) { Unsaved::Clone } else { Unsaved::Identity },
+            if matches!(change, Change::Cloned(_)) { Unsaved::Incident } else { Unsaved::Identity },
         );
         drop(roster);
         self.changed.notify_one();
@@ -183,7 +175,7 @@ impl SiteKeeper {
             }
             let succession = roster.succession_mut(site).ok_or(MeshError::NoSite(site))?;
             let adopted = succession.adopt(self.now()).map_err(refusal)?;
-            roster.mark_unsaved(&site, Unsaved::Clone);
+            roster.mark_unsaved(&site, Unsaved::Incident);
             adopted
         };
         self.save(false).await;
@@ -196,6 +188,21 @@ impl SiteKeeper {
             clone = adopted
         );
         Ok(adopted)
+    }
+
+    /// Records that a replaced board may have had undelivered messages.
+    pub(crate) fn warn(&self, board: NodeId, message: String) {
+        self.roster().warn(board, message, self.clock.unix());
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.roster().warnings(self.clock.unix()).map(str::to_owned).collect()
+    }
+
+    pub(crate) fn clear_warnings(&self) {
+        self.roster().clear_warnings();
+        self.changed.notify_one();
     }
 
     /// Returns the roster as it is.
@@ -279,8 +286,8 @@ impl SiteKeeper {
 
     async fn follow(&self, stop: &CancellationToken) {
         let mut list_writes = RateLimiter::default();
-        // Flapping sites must not delay the record of a clone.
-        let mut clone_writes = RateLimiter::default();
+        // Flapping sites must not delay the record of an incident.
+        let mut incident_writes = RateLimiter::default();
         let mut certificates = self.core.peer_view.trust_store.subscribe();
         while !stop.is_cancelled() {
             // A new subscription skips the events that the update covers.
@@ -291,7 +298,7 @@ impl SiteKeeper {
             let threshold = if self.is_server() { Unsaved::Presence } else { Unsaved::Identity };
             let unsaved = self.updated().unsaved;
             let is_due = unsaved >= threshold;
-            let writes = if unsaved == Unsaved::Clone { &mut clone_writes } else { &mut list_writes };
+            let writes = if unsaved == Unsaved::Incident { &mut incident_writes } else { &mut list_writes };
             let delay = writes.delay(WRITE_RATE, self.clock.now()).filter(|_| is_due);
             if is_due && delay.is_none() {
                 writes.charge(WRITE_RATE, 1, self.clock.now());

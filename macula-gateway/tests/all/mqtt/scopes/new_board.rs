@@ -360,3 +360,83 @@ async fn the_outbox_of_a_board_that_has_never_joined_is_reported() {
     replace(&server, NodeId::from_bytes([7; 32]), &new).await;
     assert!(warnings(&server).await.concat().contains("any messages in its outbox are lost"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn commands_keep_their_order_across_the_retirement_of_a_running_board() {
+    for offset in 0..4 {
+        let (world, server) = World::start().await;
+        let old = working_board(&world, &server, &world.lan(1)).await;
+        let id = old.node().node_id();
+        mark(&server, id).await;
+        let lan = world.lan(2);
+        let new = settled(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+        drop(subscriber(&new, persistent("early"), "valve/set").await);
+        sleep(10 * SECOND + SECOND * offset / 4).await;
+        let replacing = async {
+            sleep(2 * SECOND).await;
+            server.node().operator().replace_site(id, new.node().node_id()).await.unwrap();
+        };
+        tokio::join!(replacing, async {
+            for number in 2..150 {
+                send_commands(&server, number..number + 1).await;
+                sleep(SECOND / 10).await;
+            }
+        });
+        sleep(MINUTE).await;
+        assert_eq!(received(&mut persistent("early").to(&new).await).await, commands(2..150));
+        let late = received(&mut subscriber(&new, persistent("late"), "valve/set").await).await;
+        assert_eq!(late, commands(150 - late.len() as u32..150));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restart_of_the_new_board_repeats_no_commands() {
+    for restarts_first in [false, true] {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = failed_board(&world, &server, &lan).await;
+        mark(&server, old).await;
+        let new = start(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+        let id = new.node().node_id();
+        let mut valve = subscriber(&new, persistent("valve"), "valve/set").await;
+        let operator = server.node().operator();
+        operator.assign_durable(server.node().realm(), old, GATEWAY_SUBSCRIPTION, id).await.unwrap();
+        send_commands(&server, 1..5).await;
+        assert_eq!(received(&mut valve).await, commands(0..5));
+        if !restarts_first {
+            replace(&server, old, &new).await;
+            assert_eq!(received(&mut valve).await, NOTHING);
+        }
+        stop(new, &lan).await;
+
+        let new = settled(board(&world, &lan, "new")).await;
+        let mut valve = subscriber(&new, persistent("valve"), "valve/set").await;
+        if restarts_first {
+            replace(&server, old, &new).await;
+            assert_eq!(received(&mut valve).await, NOTHING);
+        }
+        let mut panel = subscriber(&new, persistent("panel"), "valve/set").await;
+        assert_eq!(received(&mut panel).await, commands(0..5));
+        assert_eq!(received(&mut valve).await, NOTHING, "{restarts_first}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_replacement_counts_the_commands_that_no_device_has_claimed() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let first = failed_board(&world, &server, &lan).await;
+    let second = start(board(&world, &lan, "second").ticket(&ticket(&server, &lan).await)).await;
+    let mut lamp = subscriber(&second, persistent("lamp"), "lamp/set").await;
+    replace(&server, first, &second).await;
+    assert_eq!(received(&mut lamp).await, ["lamp/set 0"]);
+    send_commands(&server, 1..3).await;
+    server.node().operator().clear_losses();
+
+    let id = second.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    stop(second, &lan).await;
+    replace(&server, id, &new_board(&world, &server, &lan).await).await;
+    assert_eq!(lost(&server), 3);
+}

@@ -18,6 +18,9 @@ const ENTRIES_MAX: usize = 16_384;
 
 const FILE_VERSION: u32 = 1;
 
+/// Time for which a [`ReplacementWarning`] is reported.
+const WARNING_LIFETIME_MS: u64 = 24 * 60 * 60 * 1_000;
+
 /// A site's answer to a status query.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -121,12 +124,20 @@ pub(crate) struct Entry {
     pub(crate) report: Option<SiteReport>,
     /// The boards that have had the node's key. Only servers record them.
     pub(crate) succession: Succession,
+    pub(crate) warnings: Vec<ReplacementWarning>,
     /// The node's state while it is alive or suspect.
     pub(crate) presence: Option<MemberState>,
     /// Whether the node has had a certificate. Other nodes are forgotten with their membership.
     pub(crate) is_enrolled: bool,
     /// Whether the file lacks a change other than the time of the sighting and the report.
     has_changed: bool,
+}
+
+/// A warning that a replaced board may have had undelivered messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplacementWarning {
+    message: String,
+    at_ms: u64,
 }
 
 /// The importance of the changes that the file lacks.
@@ -138,8 +149,8 @@ pub(crate) enum Unsaved {
     Presence,
     /// A node is new or has another name.
     Identity,
-    /// A site has a clone, which must stay refused after a crash.
-    Clone,
+    /// A site has a clone or a warning, which a crash must not erase.
+    Incident,
 }
 
 /// The circumstances of a write, which determine how accurate its times will be when they are loaded.
@@ -170,6 +181,14 @@ struct SavedEntry {
     report: Option<SiteReport>,
     #[serde(default, skip_serializing_if = "Succession::is_empty")]
     succession: Succession,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<ReplacementWarning>,
+}
+
+impl ReplacementWarning {
+    const fn is_current(&self, now: UnixMillis) -> bool {
+        now.0.saturating_sub(self.at_ms) < WARNING_LIFETIME_MS
+    }
 }
 
 impl Roster {
@@ -262,6 +281,32 @@ impl Roster {
         }
     }
 
+    /// Adds a warning about a board, or renews it.
+    pub(crate) fn warn(&mut self, board: NodeId, message: String, now: UnixMillis) {
+        self.enrol(board);
+        let Some(entry) = self.entries.get_mut(&board) else { return };
+        entry.warnings.retain(|it| it.is_current(now));
+        let is_new = entry.warnings.extract_if(.., |it| it.message == message).count() == 0;
+        entry.warnings.push(ReplacementWarning { message, at_ms: now.0 });
+        if is_new {
+            self.mark_unsaved(&board, Unsaved::Incident);
+        }
+    }
+
+    /// Returns the warnings that have neither expired nor been cleared.
+    pub(crate) fn warnings(&self, now: UnixMillis) -> impl Iterator<Item = &str> {
+        let all = self.entries.values().flat_map(|entry| &entry.warnings);
+        all.filter(move |it| it.is_current(now)).map(|it| it.message.as_str())
+    }
+
+    pub(crate) fn clear_warnings(&mut self) {
+        for entry in self.entries.values_mut().filter(|entry| !entry.warnings.is_empty()) {
+            entry.warnings.clear();
+            entry.has_changed = true;
+            self.unsaved = Unsaved::Incident;
+        }
+    }
+
     /// Returns the file's content, or `None` if no node is enrolled.
     pub(crate) fn encode(&self, occasion: Occasion) -> Option<Vec<u8>> {
         self.encode_entries(occasion, |entry| entry.is_enrolled)
@@ -280,10 +325,8 @@ impl Roster {
                 !occasion.tracks_presence || entry.presence.is_some() && !occasion.is_final;
             let mut seen = entry.sighting.clone();
             seen.is_approximate |= may_be_seen_later;
-            (
-                id.to_string(),
-                SavedEntry { seen, report: entry.report.clone(), succession: entry.succession.clone() },
-            )
+            let Entry { report, succession, warnings, .. } = entry.clone();
+            (id.to_string(), SavedEntry { seen, report, succession, warnings })
         };
         let mut sites = BTreeMap::new();
         sites.extend(self.entries.iter().filter(|(_, it)| includes(it)).map(saved));
@@ -304,10 +347,11 @@ impl Roster {
         if version != FILE_VERSION {
             return Err(format!("unsupported version {version}: this release reads version {FILE_VERSION}"));
         }
-        for (id, SavedEntry { seen, report, succession }) in sites {
+        for (id, SavedEntry { seen, report, succession, warnings }) in sites {
             let id = id.parse::<NodeId>().map_err(|error| error.to_string())?;
             if let Some(entry) = entry(&mut self.entries, id) {
-                *entry = Entry { sighting: seen, report, succession, is_enrolled: true, ..Entry::default() };
+                let enrolled = Entry { is_enrolled: true, ..Entry::default() };
+                *entry = Entry { sighting: seen, report, succession, warnings, ..enrolled };
             }
         }
         Ok(())

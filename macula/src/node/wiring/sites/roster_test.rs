@@ -142,3 +142,19 @@ fn the_changes_have_only_the_nodes_that_have_come_or_gone() {
     assert_eq!(Roster::decode(&change, &[]).unwrap().entries.len(), 1);
     assert_eq!(Roster::decode(&content, &[change]).unwrap().entries, roster.entries);
 }
+
+#[test]
+fn a_warning_survives_a_crash_until_it_is_cleared_or_expires() {
+    let mut roster = with_live_van();
+    let content = roster.encode(SERVER).unwrap();
+    roster.warn(VAN, "lost".into(), UnixMillis(20));
+    assert_eq!(roster.unsaved, Unsaved::Incident);
+    let mut changes = vec![roster.take_changes(SERVER).unwrap()];
+    let mut loaded = Roster::decode(&content, &changes).unwrap();
+    assert_eq!(Vec::from_iter(loaded.warnings(UnixMillis(30))), ["lost"]);
+    assert_eq!(loaded.warnings(UnixMillis(20 + WARNING_LIFETIME_MS)).count(), 0);
+
+    loaded.clear_warnings();
+    changes.extend(loaded.take_changes(SERVER));
+    assert_eq!(Roster::decode(&content, &changes).unwrap().warnings(UnixMillis(30)).count(), 0);
+}
