@@ -258,7 +258,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Waits at most `timeout` for the lock, and holds it exclusively.
+    /// Waits at most `timeout` for the lock, and holds it exclusively. A timeout of zero takes it only if it is free.
     ///
     /// A node that has a fixed port, but neither seeds nor a data directory, first waits up to 5 s from its start for the
     /// members of an earlier run.

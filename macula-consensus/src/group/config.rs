@@ -30,7 +30,8 @@ pub struct CoordinationConfig {
     pub founding: Founding,
     /// Number of nodes expected at the first start, if all of them use [`Founding::Others`]. The node with
     /// the lowest id founds the group once it sees this many nodes, including itself, that have never been in
-    /// a group. Defaults to 0, which disables this way of founding.
+    /// a group. Nodes that can vote [may go first](super::Peers::prefers_eligible_founder). Defaults to 0, which disables this way
+    /// of founding.
     pub founders_expected: usize,
     /// Heartbeat and election timeouts. Must be the same on all members. The timeouts grow with
     /// [`Peers::round_trip`](super::Peers::round_trip).

@@ -34,6 +34,13 @@ pub trait Peers: Liveness {
         true
     }
 
+    /// Returns whether a node lets an [eligible](Self::is_eligible) one found the group ahead of others with lower ids. The
+    /// expected founders do so only if all of them agree. Defaults to `false`, as for releases before 0.5.0.
+    fn prefers_eligible_founder(&self, id: &NodeId) -> bool {
+        let _ = id;
+        false
+    }
+
     /// Returns the round-trip time to a node, or zero if it has not been measured. The group's timeouts grow
     /// with it. The default, `None`, keeps the configured timing at any distance.
     fn round_trip(&self, id: &NodeId) -> Option<Duration> {

@@ -7,10 +7,8 @@ use macula_trust::{MeshError, WaitingBoard};
 use super::handle::Mesh;
 use crate::node::renaming::update_renamed_sites;
 use crate::node::wiring::renames::prefix_of;
+use crate::node::wiring::tags::precedes_0_5;
 use crate::{Answer, Node};
-
-/// The first release that knows renamed sites, as its major and minor number.
-const FIRST_RELEASE: (u64, u64) = (0, 5);
 
 /// Minimum length of the start of a board's id.
 const ID_CHARS_MIN: usize = 8;
@@ -136,7 +134,7 @@ fn check_servers(node: &Node, new: &str) -> Result<(), MeshError> {
         if node.operator().mesh().label_of(&id).is_some_and(|name| name.eq_ignore_ascii_case(new)) {
             return Err(MeshError::NotRenamed(format!("the name `{new}` is taken by a server")));
         }
-        if let Some(release) = release_of(node, &id).filter(|release| is_too_old(release)) {
+        if let Some(release) = release_of(node, &id).filter(|release| precedes_0_5(release)) {
             let why = format!("the server {} runs {release}; upgrade or retire it first", id.short());
             return Err(MeshError::NotRenamed(why));
         }
@@ -152,7 +150,7 @@ fn check_site(node: &Node, nodes: &[NodeId], old: &str, new: &str) -> Result<(),
             return refuse(format!("`{old}` is being replaced; rename it once its new board has taken over"));
         }
         match release_of(node, id) {
-            Some(release) if !is_too_old(&release) => {}
+            Some(release) if !precedes_0_5(&release) => {}
             Some(release) => {
                 return refuse(format!("`{old}` last ran {release}; upgrade it to 0.5.0 or later first"));
             }
@@ -182,9 +180,4 @@ fn check_site(node: &Node, nodes: &[NodeId], old: &str, new: &str) -> Result<(),
 /// Returns the release that a node has run when it was last seen.
 fn release_of(node: &Node, id: &NodeId) -> Option<String> {
     node.inner.sites.updated().entries().get(id)?.sighting.version.clone()
-}
-
-fn is_too_old(release: &str) -> bool {
-    let mut numbers = release.split('.').map(|number| number.parse::<u64>().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < FIRST_RELEASE
 }

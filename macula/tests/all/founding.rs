@@ -351,3 +351,34 @@ async fn client_leaves_an_ended_group_whose_voter_it_has_never_met() {
     assert!(next_token(&client).await > earlier);
     mesh.shut_down().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn expected_founder_with_a_disk_keeps_the_group_when_the_others_restart() {
+    for with_disk in 0..3 {
+        let network = MemoryNetwork::new(6);
+        let folder = tempfile::tempdir().unwrap();
+        let start = |number| in_ring(&network, number, 3, (number == with_disk).then(|| folder.path()));
+        let mut nodes = [start(0).await, start(1).await, start(2).await];
+        sleep(Duration::from_secs(10)).await;
+        let mut token = next_token(&nodes[0]).await;
+        for number in (0..3).filter(|number| *number != with_disk) {
+            nodes[number].shutdown().await;
+            nodes[number] = start(number).await;
+            sleep(Duration::from_secs(20)).await;
+            let earlier = std::mem::replace(&mut token, next_token(&nodes[number]).await);
+            assert!(token > earlier);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn zero_timeout_takes_a_free_lock() {
+    let node = Node::builder().in_memory(&MemoryNetwork::new(7)).start().await.unwrap();
+    let lock = node.lock("inventory").unwrap();
+    let _guard = lock.acquire(Duration::ZERO).await.unwrap();
+    let refusal = lock.acquire(Duration::ZERO).await.unwrap_err();
+    assert!(matches!(
+        refusal,
+        macula::Error::Coordination(macula::coordination::CoordinationError::Timeout(_))
+    ));
+}

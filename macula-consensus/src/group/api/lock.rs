@@ -52,7 +52,7 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
         &self.name
     }
 
-    /// Acquires the lock exclusively, waiting for at most `timeout`.
+    /// Acquires the lock exclusively, waiting for at most `timeout`. Zero makes one [attempt](Self::try_lock).
     ///
     /// # Errors
     /// [`CoordinationError::Timeout`] if the lock stayed held. The request is withdrawn.
@@ -101,6 +101,12 @@ impl<T: Transport, S: LogStore> Lock<T, S> {
     }
 
     async fn wait_for(&self, mode: LockMode, timeout: Duration) -> Result<LockGuard<T, S>> {
+        if timeout.is_zero() {
+            return match Box::pin(self.try_lock(mode)).await {
+                Err(CoordinationError::Busy) => Err(CoordinationError::Timeout(timeout)),
+                attempt => attempt,
+            };
+        }
         let until = deadline_in(timeout);
         loop {
             let pending = tokio::time::timeout_at(until, self.pending(mode)).await;

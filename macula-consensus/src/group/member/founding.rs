@@ -21,8 +21,8 @@ const SEARCH_FANOUT: usize = 64;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Waiting {
     #[error(
-        "node {} is expected to found the group because it has the lowest id among the founders: see its \
-         log for the cause of the delay",
+        "node {} is expected to found the group because it has the lowest id among the suitable founders: see \
+         its log for the cause of the delay",
         .0.short()
     )]
     Lowest(NodeId),
@@ -122,6 +122,14 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             && (replies.is_empty() || has_servers() || peers.knows_of_server())
     }
 
+    /// Returns the first of the expected founders that can vote. A founder without a disk passes its vote on only once two other
+    /// nodes can take it, and the group would end with its restart until then.
+    fn eligible_founder(&self, nodes: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let peers = &self.agent.env.peers;
+        let all_agree = nodes.iter().all(|node| peers.prefers_eligible_founder(node));
+        nodes.iter().copied().find(|node| all_agree && peers.is_eligible(node))
+    }
+
     /// Returns the initial voters if this node should found the group now, or `None` if it is not a founder.
     pub(crate) fn founders(&self, replies: &[(NodeId, Reply)]) -> Option<Result<BTreeSet<VoterId>, Waiting>> {
         let me = self.agent.my_voter();
@@ -163,7 +171,11 @@ impl<T: Transport, S: LogStore> Participant<T, S> {
             Founding::Others if self.must_ask_servers(replies) => Err(Waiting::Servers),
             // Wait for all expected nodes. Otherwise a node that lost its disk could mistake an unreachable
             // group for a missing one.
-            Founding::Others if nodes.len() == expected => alone(),
+            Founding::Others if nodes.len() == expected => match self.eligible_founder(&nodes) {
+                Some(node) if node == me.node => Ok([me].into()),
+                Some(node) => Err(Waiting::Lowest(node)),
+                None => alone(),
+            },
             Founding::Others => Err(Waiting::Count { expected, found: nodes.len() }),
         })
     }

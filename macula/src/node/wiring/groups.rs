@@ -32,6 +32,7 @@ use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::retained;
 use crate::node::wiring::site_classifier::SiteClassifier;
 use crate::node::wiring::state::{self, ReplicaRole};
+use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// A node's consensus and shared state layers.
@@ -396,6 +397,13 @@ impl Peers for GroupPeers {
 
     fn is_eligible(&self, id: &NodeId) -> bool {
         self.sites.is_eligible(id)
+    }
+
+    fn prefers_eligible_founder(&self, id: &NodeId) -> bool {
+        let members = self.view.membership.members();
+        let release = members.iter().find(|it| it.id() == *id).and_then(|it| tags::version_of(&it.tags));
+        // Only a node with the QUIC transport announces its release.
+        release.map_or_else(|| self.view.transport.as_quic().is_none(), |it| !tags::precedes_0_5(it))
     }
 
     fn is_rebuilt(&self) -> bool {
