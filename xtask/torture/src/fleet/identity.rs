@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use macula::diagnostics::NodeEvents;
+use macula::{Node, NodeId};
 use tokio::time::{sleep, timeout};
 
 use super::host::Host;
@@ -63,12 +65,12 @@ pub(super) async fn clone(
     let since = now();
     let admitted_until = Cell::new(None);
     let watching = async {
-        let mut moves = reported_moves(world, original).await;
+        let mut moves = Moves::default();
+        moves.has_new(world, original).await;
         loop {
             sleep(WATCH_INTERVAL).await;
             // The original may return before an admitted clone has become a member.
-            let earlier_moves = std::mem::replace(&mut moves, reported_moves(world, original).await);
-            if is_member(world, &clone) || moves > earlier_moves {
+            if moves.has_new(world, original).await || is_member(world, &clone) {
                 admitted_until.set(Some(now()));
                 original.is_impersonated.set(true);
             }
@@ -114,25 +116,47 @@ pub(super) async fn clone(
     Some(())
 }
 
-/// Returns how often the server's current process has admitted the card of `board` on other hardware.
-async fn reported_moves(world: &World, board: &Host) -> usize {
-    let Some((server, id)) = world.server.node().zip(board.id()) else { return 0 };
-    let mut events = server.operator().events();
-    let mut moves = 0;
-    while let Ok(Ok(event)) = timeout(Duration::ZERO, events.recv()).await {
-        let is_move =
-            event.name == "board_moved" && replacement::field(&event, "node") == Some(&id.to_string());
-        moves += usize::from(is_move);
+/// Follows the events in which the server admits a card on other hardware.
+#[derive(Default)]
+struct Moves {
+    /// The events of the server's last process, which may admit a board while it stops.
+    events: Option<NodeEvents>,
+    instance: Option<u64>,
+}
+
+impl Moves {
+    /// Returns whether the server has admitted the card of `board` since the last call.
+    async fn has_new(&mut self, world: &World, board: &Host) -> bool {
+        let mut has_new = self.drain(board).await;
+        if let Some(server) = world.server.node() {
+            let instance = instance_of(&server, server.node_id());
+            if std::mem::replace(&mut self.instance, instance) != instance {
+                self.events = Some(server.operator().events());
+                has_new |= self.drain(board).await;
+            }
+        }
+        has_new
     }
-    moves
+
+    async fn drain(&mut self, board: &Host) -> bool {
+        let Some((events, id)) = self.events.as_mut().zip(board.id()) else { return false };
+        let mut has_moved = false;
+        while let Ok(Ok(event)) = timeout(Duration::ZERO, events.recv()).await {
+            has_moved |=
+                event.name == "board_moved" && replacement::field(&event, "node") == Some(&id.to_string());
+        }
+        has_moved
+    }
+}
+
+fn instance_of(viewer: &Node, id: NodeId) -> Option<u64> {
+    viewer.members().iter().find(|member| member.id() == id).map(|member| member.instance)
 }
 
 /// Returns whether the server lists the current process of `board`, which shares its id with its clones.
 fn is_member(world: &World, board: &Host) -> bool {
     let Some((server, node)) = world.server.node().zip(board.node()) else { return false };
-    let instance_at = |viewer: &macula::Node| {
-        viewer.members().iter().find(|member| member.id() == node.node_id()).map(|member| member.instance)
-    };
+    let instance_at = |viewer| instance_of(viewer, node.node_id());
     instance_at(&server).is_some_and(|instance| Some(instance) == instance_at(&node))
 }
 
