@@ -83,7 +83,7 @@ pub(super) fn preview(args: &ImportMosquitto) -> Result<Extras, CliError> {
     Ok(Extras {
         has_rules: conversion.policy_file.is_some(),
         has_bridges: !conversion.bridges.is_empty(),
-        omits_listeners: conversion.omitted_listeners > 0,
+        omits_listeners: conversion.omits_listeners,
     })
 }
 

@@ -25,8 +25,8 @@ pub(super) struct Conversion {
     pub(super) gateway: Table,
     /// The keys of the `[pubsub]` section.
     pub(super) pubsub: Table,
-    /// Number of mosquitto's listeners that the node does not open, or opens without admitting their clients.
-    pub(super) omitted_listeners: usize,
+    /// Whether mosquitto has a listener that the node does not open, or opens without admitting its clients.
+    pub(super) omits_listeners: bool,
     pub(super) policy_file: Option<PathBuf>,
     pub(super) bridges: Vec<BridgeTable>,
     /// The first levels that start with `$` among the topics of the ACL files and the bridges.

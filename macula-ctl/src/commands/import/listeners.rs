@@ -66,7 +66,7 @@ pub(super) fn convert(
         listener.note_differences(conversion);
     }
     let mut opened = listeners;
-    conversion.omitted_listeners += opened.extract_if(.., |it| it.access.methods().is_empty()).count();
+    conversion.omits_listeners |= opened.extract_if(.., |it| it.access.methods().is_empty()).count() > 0;
     set_addresses(&opened, &access, conversion);
     set_certificates(&opened, &access, conversion)?;
     set_origins(&mut opened, conversion);
@@ -108,7 +108,7 @@ fn read_all(config: &mut MosquittoConfig, conversion: &mut Conversion) -> Result
         let listener = added.and_then(|()| Listener::read(section, access, is_restricted, conversion));
         match conversion.or_note(listener, "the listener is not opened").flatten() {
             Some(listener) => listeners.push(listener),
-            None => conversion.omitted_listeners += 1,
+            None => conversion.omits_listeners = true,
         }
     }
     Ok(listeners)
@@ -204,7 +204,7 @@ impl Listener {
             access.issuers = Some(Issuers { authorities, crl_file });
             access.is_named_by_certificate = is_named_by_identity || is_named_by_subject;
         }
-        conversion.omitted_listeners += usize::from(is_restricted);
+        conversion.omits_listeners |= is_restricted;
         if is_restricted || access.is_named_by_certificate {
             access.allows_anonymous = false;
             access.passwords = None;
