@@ -62,7 +62,7 @@ pub struct Environment {
 
 macula_proto::opaque_debug!(Environment);
 
-type ReplacementLookup = Box<dyn Fn(&NodeId) -> Option<(NodeId, NodeId)> + Send + Sync>;
+type ReplacementLookup = Box<dyn Fn(&NodeId) -> Vec<(NodeId, NodeId)> + Send + Sync>;
 
 /// Transport-independent state of the service.
 pub(crate) struct Shared {
@@ -375,13 +375,13 @@ impl<T: Transport> Durable<T> {
         self.shared.is_replacement(realm)
     }
 
-    /// Sets the function that returns the old and the new board of the replacement in which a node takes part.
+    /// Sets the function that returns the old and the new board of each replacement in which a node takes part.
     ///
     /// The messages for the new board's proxy then wait until this node has assigned it the old board's backlog, and it has
     /// adopted that, or for five minutes. Only the first call has an effect.
     pub fn set_replacements(
         &self,
-        lookup: impl Fn(&NodeId) -> Option<(NodeId, NodeId)> + Send + Sync + 'static,
+        lookup: impl Fn(&NodeId) -> Vec<(NodeId, NodeId)> + Send + Sync + 'static,
     ) {
         let _ = self.shared.replacement_of.set(Box::new(lookup));
     }

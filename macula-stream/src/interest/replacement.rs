@@ -110,7 +110,7 @@ impl Shared {
     /// board therefore waits for both the assignment and its adoption. An old board that returns between the two waits as
     /// well, or it would take messages that the new one has yet to inherit.
     fn boards_in_handover(&self, realm: &Realm, board: NodeId) -> Vec<NodeId> {
-        let marked = self.replacement_of.get().and_then(|lookup| lookup(&board));
+        let marked = self.replacement_of.get().map(|lookup| lookup(&board)).unwrap_or_default();
         let table = self.table.lock();
         let key = |node: &NodeId| node_key(node.as_bytes());
         let orders_of = |node: &NodeId| table.get(node).into_iter().flat_map(|it| &it.list.orders);
@@ -124,7 +124,7 @@ impl Shared {
         // A retired board that still runs remains a member for a moment.
         let is_gone = |old: &NodeId| !self.liveness.is_present(old) || self.is_barred(realm, *old);
         boards.retain(|old| is_gone(old) && !has_adopted(&board, old));
-        if let Some((old, new)) = marked {
+        for (old, new) in marked {
             let must_wait = match assigned_to(&new).any(|it| it.owner == key(&old)) {
                 true => !has_adopted(&new, &old),
                 false => board == new,

@@ -12,7 +12,8 @@ use macula_stream::{Backlog, DurableError, GATEWAY_SUBSCRIPTION};
 use macula_trust::MeshError;
 use tokio::time::{sleep, timeout};
 
-use super::{ClonedBoard, undelivered};
+use super::ClonedBoard;
+use super::undelivered::{self, backlogs_for};
 use crate::gateway::{HandoverStep, is_site_will_id};
 use crate::mesh::Mesh;
 use crate::{Answer, Error, Node, Operator};
@@ -148,12 +149,15 @@ impl Operator<'_> {
 pub(super) fn order_replacements(node: &Node) {
     let weak = node.downgrade();
     node.inner.core.durable.set_replacements(move |board| {
-        let node = weak.upgrade()?;
+        let Some(node) = weak.upgrade() else { return Vec::new() };
         let mesh = node.operator().mesh();
-        mesh.replaced_boards().into_iter().find_map(|(old, name)| {
-            let mut others = mesh.boards_named(&name).into_iter().filter(|new| *new != old);
-            others.find(|new| old == *board || new == board).map(|new| (old, new))
-        })
+        let mut replacements = Vec::new();
+        // A board may be replaced before its own predecessor is retired.
+        for (old, name) in mesh.replaced_boards() {
+            let others = mesh.boards_named(&name).into_iter().filter(|new| *new != old);
+            replacements.extend(others.filter(|new| old == *board || new == board).map(|new| (old, new)));
+        }
+        replacements
     });
 }
 
@@ -215,12 +219,6 @@ impl Mesh {
             Ok(adopted)
         })
     }
-}
-
-pub(super) fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {
-    let mut backlogs = node.operator().backlogs();
-    backlogs.retain(|backlog| backlog.owner == site && backlog.moved_to.is_none());
-    backlogs
 }
 
 /// Orders all nodes to delete the site's subscriptions, and to discard their backlogs for any that this node lacks.

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use macula_proto::{NodeId, report};
-use macula_stream::{DropReason, GATEWAY_SUBSCRIPTION};
+use macula_stream::{Backlog, DropReason, GATEWAY_SUBSCRIPTION};
 use tokio::time::sleep;
 
-use super::retire::backlogs_for;
 use super::{Site, SiteState, query};
 use crate::Node;
 use crate::diagnostics::NodeEvent;
@@ -33,6 +32,13 @@ pub(super) struct LeftInSessions {
     /// Their number in the board's last report, if that has one.
     reported: Option<u64>,
     is_present: bool,
+}
+
+/// Returns the backlogs for a board that have not moved to another node.
+pub(super) fn backlogs_for(node: &Node, site: NodeId) -> Vec<Backlog> {
+    let mut backlogs = node.operator().backlogs();
+    backlogs.retain(|backlog| backlog.owner == site && backlog.moved_to.is_none());
+    backlogs
 }
 
 /// Waits for as long as a board's outbox shrinks. Returns `None` if nothing suggests that messages remain. A board that has left

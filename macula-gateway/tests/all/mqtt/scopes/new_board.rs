@@ -440,3 +440,20 @@ async fn a_second_replacement_counts_the_commands_that_no_device_has_claimed() {
     replace(&server, id, &new_board(&world, &server, &lan).await).await;
     assert_eq!(lost(&server), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn commands_wait_for_each_of_several_marked_boards() {
+    for unjoined in [0, 255].map(|byte| NodeId::from_bytes([byte; 32])) {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = failed_board(&world, &server, &lan).await;
+        mark(&server, unjoined).await;
+        mark(&server, old).await;
+        let new = new_board(&world, &server, &lan).await;
+        let mut valve = subscriber(&new, persistent("valve"), "valve/set").await;
+        sleep(20 * SECOND).await;
+        send_commands(&server, 1..3).await;
+        replace(&server, old, &new).await;
+        assert_eq!(received(&mut valve).await, commands(0..3));
+    }
+}
