@@ -11,6 +11,7 @@ pub(crate) mod lifetime;
 pub(crate) mod naming;
 mod options;
 mod plugins;
+pub(crate) mod readiness;
 mod reconfigure;
 pub(crate) mod renaming;
 mod restart;

@@ -7,6 +7,7 @@ pub mod durable;
 pub(crate) mod message;
 pub mod proxy;
 mod send;
+mod waiting;
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use crate::payload::IntoPayload;
 use crate::pubsub::message::typed;
 use crate::{Answer, Error, Node, Operator};
 use message::with_recorded;
-use send::wait_for_join;
+use waiting::wait_for_join;
 
 pub use macula_proto::limits::{LARGE_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX};
 pub use macula_proto::{PublicationTime, UnixMillis, spelling};

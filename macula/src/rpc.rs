@@ -17,7 +17,8 @@ use macula_rpc::{HandlerFuture, Procedures};
 use macula_transport::AnyTransport;
 
 use crate::layers::AnyDirectory;
-use crate::node::wiring::discovery::Discovery;
+use crate::node::readiness::Deadline;
+use crate::node::wiring::discovery::{Discovery, Milestone};
 use crate::payload::{CodecError, IntoPayload};
 use crate::{Answer, Error, Node, Operator};
 
@@ -299,7 +300,7 @@ impl Operator<'_> {
     pub fn providers_in(self, realm: Realm, procedure: &str) -> Answer<Vec<ProviderInfo>> {
         let inner = self.node.inner.clone();
         self.node.on_node_with(procedure.parse::<Name>(), |procedure| async move {
-            inner.discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            inner.discovery.reaches(Milestone::Joined, Deadline::After(JOIN_TIMEOUT)).await;
             Ok(inner.core.rpc.providers(realm, procedure).await?)
         })
     }
@@ -339,8 +340,12 @@ async fn wait_until_joined(
         }
     };
     let within = request.timeout.unwrap_or_default();
+    let started = tokio::time::Instant::now();
     tokio::select! {
-        left = discovery.arrived_within(within) => request.timeout = Some(left?),
+        has_joined = discovery.reaches(Milestone::Joined, Deadline::After(within)) => match has_joined {
+            true => request.timeout = Some(within.saturating_sub(started.elapsed())),
+            false => return Err(Error::NotJoined { waited: within, cause: discovery.failure().map(Box::new) }),
+        },
         // The RPC layer reports the cancellation.
         () = cancelled => {}
     }

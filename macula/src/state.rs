@@ -16,6 +16,8 @@ pub use macula_platform::{
 use macula_proto::{Name, Realm};
 use tokio::sync::watch;
 
+use crate::node::readiness::Deadline;
+use crate::node::wiring::discovery::Milestone;
 use crate::{Answer, Error, Node};
 pub use objects::{Changes, Counter, Map, Register, Set, Values};
 
@@ -153,7 +155,10 @@ impl State {
         self.node
             .inner
             .discovery
-            .arrived_or_timeout(JOIN_TIMEOUT.saturating_sub(self.node.operator().uptime()))
+            .reaches(
+                Milestone::Joined,
+                Deadline::After(JOIN_TIMEOUT.saturating_sub(self.node.operator().uptime())),
+            )
             .await;
         let inner = self.node.inner.groups.state.open(self.realm, id).await?;
         Ok(Shared { node: self.node, inner, copies: 0 })

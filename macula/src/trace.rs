@@ -21,6 +21,8 @@ use macula_rpc::CallRequest;
 use macula_stream::Backlog;
 
 use crate::Operator;
+use crate::node::readiness::Deadline;
+use crate::node::wiring::discovery::Milestone;
 use crate::{Answer, Node, Publish, Subscription};
 
 /// Tracing and surveys.
@@ -87,7 +89,7 @@ impl Operator<'_> {
         self.node.on_node(async move {
             let bytes_max = node.operator().config().pubsub.payload_bytes_max;
             message.payload.check_within(bytes_max).map_err(PublishError::from)?;
-            node.inner.discovery.arrived_or_timeout(options.within).await;
+            node.inner.discovery.reaches(Milestone::Joined, Deadline::After(options.within)).await;
             let realm = message.realm.unwrap_or_else(|| node.realm());
             let within = node.operator().scope().filter(|scope| !scope.may_leave(&realm, &message.topic));
             let view = NodeView(&node, within.map(Arc::as_ref));
@@ -130,7 +132,10 @@ impl Operator<'_> {
         let node = self.node.clone();
         self.node.on_node(async move {
             let request = node.with_defaults(request);
-            node.inner.discovery.arrived_or_timeout(request.timeout.unwrap_or(options.within)).await;
+            node.inner
+                .discovery
+                .reaches(Milestone::Joined, Deadline::After(request.timeout.unwrap_or(options.within)))
+                .await;
             let trace = node.inner.core.traces.trace_call(&NodeView(&node, None), request, options).await;
             Ok(with_names(&node, trace))
         })

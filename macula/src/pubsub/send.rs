@@ -6,29 +6,24 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use macula_diagnostics::spans;
-use macula_proto::erase::boxed;
 use macula_proto::{Liveness as _, Name, NodeId, PublicationTime, Realm};
 use macula_pubsub::{Acknowledged, Group, MissReason, Missed, Payload, Retained};
 use macula_stream::{Outgoing, Placement, Recorded};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::message::add_recorded;
+use super::waiting::{is_learning_without_disk, sending, until_ready};
 use crate::node::Inner;
+use crate::node::readiness::{Operation, Status};
 use crate::node::wiring::durable::Mode;
 use crate::{Answer, Error, Node, Publish};
-
-/// Maximum time that operations on retained values wait for the node to join.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time after startup at which a node stops waiting to join, if it can use its own copies or its outbox.
-const OFFLINE_AFTER: Duration = Duration::from_secs(2);
 
 /// Retains and publishes a message, without waiting for acknowledgements.
 pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
     let node = node.clone();
     Answer::new(async move {
         let inner = node.inner.clone();
-        wait_for_policy(&inner).await?;
+        until_ready(&inner, Operation::Record).await?;
         // This happens on the caller's task, to keep the order with its other messages.
         let recorded = record(&inner, &message, Mode::default())?;
         node.on_node(async move {
@@ -56,7 +51,7 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
 pub(super) fn acknowledged(node: &Node, message: Publish, within: Duration) -> Answer<Acknowledged> {
     let node = node.clone();
     Answer::new(async move {
-        wait_for_policy(&node.inner).await?;
+        until_ready(&node.inner, Operation::Record).await?;
         let skips_join = message.context.on_miss.is_some();
         // This happens on the caller's task, to keep the order with its other messages.
         let mut recorded = None;
@@ -89,56 +84,22 @@ fn record(inner: &Inner, message: &Publish, mode: Mode) -> Result<Option<Recorde
 }
 
 /// Waits until a message may go to the live subscribers, and returns its durable copy. `within` is the timeout of an
-/// acknowledged message.
-///
-/// A message that is `recorded` already, may be stored for a queue group or is [local first](Publish::local_first)
-/// must not wait for the uplink. Any other waits until the node has joined, and may find durable subscriptions then.
+/// acknowledged message. One that is not `recorded` yet may find durable subscriptions after the wait.
 async fn join_and_record(
     inner: &Inner,
     message: &Publish,
     within: Option<Duration>,
     recorded: Option<Recorded>,
 ) -> Result<Option<Recorded>, Error> {
-    let on_miss = message.context.on_miss.as_ref();
-    let has_groups = || within.is_some() && GroupFallback::of(inner, message, None).is_some();
-    if let Some(on_miss) = on_miss {
-        if !inner.discovery.site_found_by(OFFLINE_AFTER).await && within.is_some() {
-            on_miss.report(&message.topic, None);
-        }
-    } else if recorded.is_some() || has_groups() {
-        inner.discovery.arrived_or_running_for(OFFLINE_AFTER).await;
-    } else if let Some(within) = within.filter(|_| !message.is_retained) {
-        wait_for_subscribers(inner, message, within).await?;
-    } else {
-        wait_for_join(inner).await?;
-    }
-    if let Some(within) = within.filter(|_| is_learning_without_disk(inner) && !inner.discovery.is_alone()) {
-        let learning = timeout(within, boxed(inner.core.durable.learnt()));
-        learning.await.map_err(|_| Error::NotJoined { waited: within, cause: None })?;
+    let readiness = until_ready(inner, sending(inner, message, within, recorded.is_some())).await?;
+    if let Some(on_miss) = &message.context.on_miss
+        && within.is_some()
+        && readiness.site == Status::Overdue
+    {
+        on_miss.report(&message.topic, None);
     }
     let mode = Mode { is_acknowledged: within.is_some(), skips_join: true, ..Mode::default() };
     if recorded.is_some() { Ok(recorded) } else { record(inner, message, mode) }
-}
-
-/// Waits until the node can find the live subscribers of a message. A site that has failed to join serves its own.
-async fn wait_for_subscribers(inner: &Inner, message: &Publish, within: Duration) -> Result<(), Error> {
-    if inner.discovery.has_arrived() {
-        return Ok(());
-    }
-    let realm = message.realm.as_ref().unwrap_or(&inner.realm);
-    let Some(member) = inner.core.scope.as_ref().filter(|it| it.scope.serves(realm, &message.topic)) else {
-        return inner.discovery.arrived_within(within).await.map(drop);
-    };
-    if member.scope.may_leave(realm, &message.topic) {
-        inner.discovery.tried_within(within).await?;
-    }
-    inner.discovery.site_found_by(OFFLINE_AFTER).await;
-    Ok(())
-}
-
-/// Returns whether a message would only be kept in memory for the durable subscriptions, without waiting for their nodes.
-fn is_learning_without_disk(inner: &Inner) -> bool {
-    !inner.core.durable.is_persistent() && inner.core.durable.is_learning()
 }
 
 async fn send_acknowledged(
@@ -294,33 +255,4 @@ fn merge(mut acknowledged: Acknowledged, placements: BTreeMap<NodeId, Placement>
     acknowledged.taken.sort_unstable();
     acknowledged.missed.sort_unstable_by_key(|missed| missed.node);
     acknowledged
-}
-
-/// Waits until a new node knows whether its mesh has a policy, and enforces it.
-async fn wait_for_policy(inner: &Inner) -> Result<(), Error> {
-    let deployed = &inner.authorization.deployed;
-    if deployed.is_awaited() && !deployed.known_within(JOIN_TIMEOUT).await {
-        return Err(Error::NotJoined {
-            waited: JOIN_TIMEOUT,
-            cause: inner.discovery.failure().map(Box::new),
-        });
-    }
-    Ok(())
-}
-
-/// Waits until the node can serve retained values. Reads ignore the error, and report a failed lookup.
-pub(super) async fn wait_for_join(inner: &Inner) -> Result<(), Error> {
-    if inner.discovery.has_arrived() {
-        return Ok(());
-    }
-    if inner.core.scope.is_some() || inner.groups.works_offline(serves_clients(inner)) {
-        inner.discovery.site_found_by(OFFLINE_AFTER).await;
-        return Ok(());
-    }
-    inner.discovery.arrived_within(JOIN_TIMEOUT).await.map(drop)
-}
-
-/// Returns whether the node runs a gateway, whose clients must be served without an uplink.
-fn serves_clients(inner: &Inner) -> bool {
-    inner.gateway.get().is_some_and(|gateway| !gateway.open().is_empty())
 }

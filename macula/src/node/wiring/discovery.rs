@@ -23,9 +23,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::enrolment_wait::EnrolmentWait;
-use crate::Error;
 use crate::error::JoinError;
 use crate::node::core::Core;
+use crate::node::readiness::Deadline;
 use crate::node::wiring::groups::Groups;
 use crate::node::wiring::{anchors, first_seeds, network, segments};
 
@@ -45,6 +45,17 @@ const ASSESSMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time to wait for a peer to acknowledge that this node is leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A stage of a node's join.
+#[derive(Clone, Copy)]
+pub(crate) enum Milestone {
+    /// The node has joined, or an attempt has failed.
+    Attempted,
+    /// See [`Discovery::site_found`].
+    SiteFound,
+    /// See [`Discovery::arrived`].
+    Joined,
+}
 
 /// Joins and leaves the mesh on behalf of a node. Dereferences to the node's [`PeerSources`].
 pub(crate) struct Discovery {
@@ -236,29 +247,23 @@ impl Discovery {
         self.joiner.leave();
     }
 
-    /// Like [`arrived`](Self::arrived), but fails after `timeout`. Returns the remaining time.
-    pub(crate) async fn arrived_within(&self, timeout: Duration) -> Result<Duration, Error> {
-        let started = Instant::now();
-        match tokio::time::timeout(timeout, self.arrived()).await {
-            Ok(()) => Ok(timeout.saturating_sub(started.elapsed())),
-            Err(_) => Err(Error::NotJoined { waited: timeout, cause: self.failure().map(Box::new) }),
+    /// Waits for a milestone of the join, and returns whether the node has reached it by the deadline.
+    pub(crate) async fn reaches(&self, milestone: Milestone, deadline: Deadline) -> bool {
+        let reached = async {
+            match milestone {
+                Milestone::Attempted => self.joiner.settled_or_failed().await,
+                Milestone::SiteFound => self.site_found().await,
+                Milestone::Joined => self.arrived().await,
+            }
+        };
+        self.has_arrived() || tokio::time::timeout(self.time_until(deadline), boxed(reached)).await.is_ok()
+    }
+
+    pub(crate) fn time_until(&self, deadline: Deadline) -> Duration {
+        match deadline {
+            Deadline::After(time) => time,
+            Deadline::Uptime(uptime) => uptime.saturating_sub(self.started.elapsed()),
         }
-    }
-
-    /// Like [`arrived_within`](Self::arrived_within), but also succeeds once an attempt to join has failed.
-    pub(crate) async fn tried_within(&self, timeout: Duration) -> Result<(), Error> {
-        let tried = tokio::time::timeout(timeout, boxed(self.joiner.settled_or_failed())).await;
-        tried.map_err(|_| Error::NotJoined { waited: timeout, cause: None })
-    }
-
-    /// Like [`arrived`](Self::arrived), but gives up silently after `timeout`.
-    pub(crate) async fn arrived_or_timeout(&self, timeout: Duration) {
-        let _ = tokio::time::timeout(timeout, self.arrived()).await;
-    }
-
-    /// Like [`arrived`](Self::arrived), but gives up silently once the node has been running for `uptime`.
-    pub(crate) async fn arrived_or_running_for(&self, uptime: Duration) {
-        self.arrived_or_timeout(uptime.saturating_sub(self.started.elapsed())).await;
     }
 
     /// Like [`arrived`](Self::arrived), but a node with a scope waits only for the other members that it knows.
@@ -276,16 +281,11 @@ impl Discovery {
         }
     }
 
-    /// Like [`site_found`](Self::site_found), but returns `false` once the node has been running for `uptime`.
-    pub(crate) async fn site_found_by(&self, uptime: Duration) -> bool {
-        self.has_arrived() || timeout_at(self.started + uptime, boxed(self.site_found())).await.is_ok()
-    }
-
     /// Waits briefly for a join through multicast discovery, if its first replies are still pending.
     #[cfg_attr(not(feature = "coordination"), expect(dead_code, reason = "only coordination uses it"))]
     pub(crate) async fn wait_for_multicast(&self) {
         if self.nearby.is_awaited() {
-            self.arrived_or_timeout(MULTICAST_JOIN_TIMEOUT).await;
+            self.reaches(Milestone::Joined, Deadline::After(MULTICAST_JOIN_TIMEOUT)).await;
         }
     }
 

@@ -15,7 +15,8 @@ use tokio::time::{sleep, timeout};
 use super::ScopeMember;
 use super::saved::Layout;
 use crate::node::core::Core;
-use crate::node::wiring::discovery::Discovery;
+use crate::node::readiness::Deadline;
+use crate::node::wiring::discovery::{Discovery, Milestone};
 
 /// How long a start waits to join, and how long for the copies.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +34,7 @@ impl ScopeMember {
     /// Makes a first attempt, so that the clients find their values when they connect.
     pub(crate) async fn migrate_at_start(&self, discovery: &Discovery) {
         if self.is_migrating() {
-            discovery.arrived_or_timeout(JOIN_TIMEOUT).await;
+            discovery.reaches(Milestone::Joined, Deadline::After(JOIN_TIMEOUT)).await;
             let _ = timeout(START_TIMEOUT, self.migrate(discovery.core())).await;
         }
     }
