@@ -15,7 +15,7 @@ use macula_pubsub::{Group, Pattern, Scope};
 pub(crate) struct Boundary(pub(crate) Option<Arc<Scope>>);
 
 /// The side of the boundary on which another node is.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Scope,
     /// Outside the scope, which includes all nodes if there is none.

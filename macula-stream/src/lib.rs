@@ -65,6 +65,7 @@ mod metrics;
 mod names;
 mod position;
 mod publish;
+mod routing;
 mod series;
 mod service;
 mod spans;

@@ -14,9 +14,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::boundary::Side;
 use crate::groups::message_id;
 use crate::interest::Matches;
+use crate::routing::{MessageKind, Routing};
 use crate::series::SERIES_BYTES;
 use crate::service::Shared;
-use crate::store::{Entry, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
+use crate::store::{Entry, IdHash, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
 use crate::{DurableError, Exemption, Outgoing, SeriesLink, position, unrouted};
 
 /// How long a publish that is not local first waits for a subscribing node before falling back to syncing the outbox.
@@ -64,6 +65,27 @@ pub enum Placement {
     Destination,
 }
 
+/// The backlogs of a message, as they were determined before the ledger was locked.
+struct Plan {
+    routing: Routing,
+    /// The subscriptions that match, in sorted order.
+    readers: Vec<ReaderId>,
+    /// See [`Matches::optional`].
+    optional: Option<ReaderId>,
+    series_ids: Vec<u32>,
+    /// See [`Recorded::groups`].
+    groups: Vec<Group>,
+    /// The queue groups beyond the uplink, which get a local-first message from backlogs of their own.
+    distant_groups: Vec<Group>,
+}
+
+/// The outcome of checking a message against its backlogs.
+struct Admission {
+    /// Number of backlogs without room for it.
+    dropped: usize,
+    is_repeated: bool,
+}
+
 impl Shared {
     pub(crate) fn record(
         self: &Arc<Self>,
@@ -91,73 +113,141 @@ impl Shared {
         time: Option<PublicationTime>,
         is_local_first: bool,
     ) -> Result<Option<Recorded>, DurableError> {
+        let (mut plan, encoded, mut ledger) = loop {
+            let Some(plan) = self.plan(&message, is_local_first) else { return Ok(None) };
+            let encoded = message.encode(time, plan.series_ids.len() * SERIES_BYTES);
+            let ledger = self.store.ledger();
+            if self.store.is_closed() {
+                return Err(DurableError::Closed);
+            }
+            // The message may have been matched before the subscriptions arrived.
+            if self.is_current(&plan.routing, &ledger) {
+                break (plan, encoded, ledger);
+            }
+        };
+        let id_hash = hash_id(message.topic, message.payload);
+        let mut ordinals = self.add_queues(&mut ledger, &mut plan, &message);
+        let Some(Admission { dropped, is_repeated }) =
+            self.admit(&ledger, &mut plan, &message, encoded.len(), id_hash)?
+        else {
+            return Ok(None);
+        };
+        if message.is_acknowledged && dropped > 0 {
+            ordinals.extend(displaced_proxies(&ledger, &plan.readers, encoded.len()));
+        }
+        let (entry, series) = self.store_entry(&mut ledger, &plan, encoded, id_hash);
+        let mut recorded = Recorded { is_repeated, dropped, ..Recorded::without_entry(self.clone()) };
+        if let Some(entry) = &entry {
+            self.announce_entry(&ledger, entry, message.is_acknowledged, &mut ordinals, &mut recorded);
+        }
+        recorded.wait_max = match is_local_first {
+            true if plan.readers.iter().any(|id| ledger.slow.contains(id)) => Duration::ZERO,
+            true => PROMPT,
+            false => CONFIRMATION_TIMEOUT,
+        };
+        let run = ledger.run();
+        drop(ledger);
+        self.store.wake_writer();
+        self.metrics.stored.inc_by(u64::from(entry.is_some()));
+
+        let is_unrouted = plan.routing.is_unrouted();
+        ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
+        recorded.position = match &entry {
+            _ if ordinals.is_empty() => Bytes::new(),
+            Some(entry) => position::with_series(position::encode(run, entry.index, &ordinals), &series),
+            None if dropped > 0 => position::encode(run, 0, &ordinals).into(),
+            None => Bytes::new(),
+        };
+        recorded.id_for_groups =
+            entry.as_ref().filter(|_| is_unrouted).map(|it| message_id(it.run, it.index));
+        Ok(Some(Recorded { entry, groups: plan.groups, ..recorded }))
+    }
+
+    /// Matches a message with the subscriptions. Returns `None` if it needs no backlog.
+    fn plan(&self, message: &Outgoing<'_>, is_local_first: bool) -> Option<Plan> {
         self.update_proxy_liveness();
-        let mut unknown: Vec<Side> =
+        let boundary = &self.matcher.boundary;
+        let unknown: Vec<Side> =
             Side::ALL.into_iter().filter(|it| self.unrouted.is_active_for(*it)).collect();
         let Matches { mut readers, optional, mut series_ids } =
-            self.matcher.readers(&message, self.me, &*self.gate);
-        unknown.retain(|side| self.may_concern(*side, &message, &readers));
-        let is_unrouted = !unknown.is_empty();
-        let side_of = |node: &NodeId| self.matcher.boundary.side_of(node);
-        let caught_up = if is_unrouted { unrouted::caught_up(&self.store.ledger()) } else { Vec::new() };
-        let is_deferred = |node: &NodeId| unknown.contains(&side_of(node)) && !caught_up.contains(node);
-        let mut groups = if is_unrouted { self.groups_at(&message, &is_deferred) } else { Vec::new() };
+            self.matcher.readers(message, self.me, &*self.gate);
+        let mut routing = Routing::default();
+        if !unknown.is_empty() {
+            let may_leave = boundary.may_leave(message.realm, message.topic);
+            let is_subscribed = |side| {
+                let mut owners = readers.iter().filter_map(|id| self.store.ledger().remote_owner(*id));
+                owners.any(|owner| boundary.side_of(&owner) == side)
+            };
+            let kind = MessageKind { is_acknowledged: message.is_acknowledged, may_leave };
+            routing =
+                Routing::of(kind, unknown, &is_subscribed, &|| unrouted::caught_up(&self.store.ledger()));
+        }
+        let mut groups = Vec::new();
+        if routing.is_unrouted() {
+            groups = self.groups_at(message, &|node| routing.defers(node, boundary.side_of(node)));
+            series_ids.extend(series_ids.is_empty().then(|| SeriesLink::id_of(message.topic.as_str())));
+        }
         let mut distant_groups = Vec::new();
-        if is_local_first && self.matcher.boundary.0.is_some() && !unknown.contains(&Side::Mesh) {
-            distant_groups = self.groups_at(&message, &|node| side_of(node) == Side::Mesh);
+        if is_local_first && boundary.0.is_some() && !routing.queues.contains(&Side::Mesh) {
+            distant_groups = self.groups_at(message, &|node| boundary.side_of(node) == Side::Mesh);
         }
-        let is_needed = is_unrouted || !distant_groups.is_empty();
-        if readers.is_empty() && !is_needed {
-            return Ok(None);
-        }
-        if is_unrouted && series_ids.is_empty() {
-            series_ids.push(SeriesLink::id_of(message.topic.as_str()));
-        }
-        if let Some(Exemption::Skipped(name)) = message.exemption {
+        if let Some(Exemption::Skipped(name)) = message.exemption.filter(|_| !readers.is_empty()) {
             let ledger = self.store.ledger();
             readers.retain(|id| ledger.reader(*id).is_none_or(|reader| !is_local_named(reader, name)));
-            if readers.is_empty() && !is_needed {
-                return Ok(None);
-            }
         }
-        let mut encoded = message.encode(time, series_ids.len() * SERIES_BYTES);
-        let id_hash = hash_id(message.topic, message.payload);
-        let mut ledger = self.store.ledger();
-        if self.store.is_closed() {
-            return Err(DurableError::Closed);
-        }
-        if unknown.iter().any(|side| !self.unrouted.is_active_for(*side))
-            || (is_unrouted && unrouted::caught_up(&ledger) != caught_up)
-        {
-            // The message may have been matched before the subscriptions arrived.
-            drop(ledger);
-            return self.append(message, time, is_local_first);
-        }
-        let mut ordinals = if is_unrouted { defer(&ledger, &mut readers, &is_deferred) } else { Vec::new() };
-        readers.extend(unknown.iter().map(|side| unrouted::queue_of(&mut ledger, message.realm, *side)));
-        for group in distant_groups {
-            readers.push(self.group_backlog(&mut ledger, message.realm, &group));
+        let is_needed = !readers.is_empty() || routing.is_unrouted() || !distant_groups.is_empty();
+        is_needed.then_some(Plan { routing, readers, optional, series_ids, groups, distant_groups })
+    }
+
+    fn is_current(&self, routing: &Routing, ledger: &Ledger) -> bool {
+        routing.queues.iter().all(|side| self.unrouted.is_active_for(*side))
+            && (!routing.is_unrouted() || unrouted::caught_up(ledger) == routing.caught_up)
+    }
+
+    /// Replaces the deferred readers of a plan with its queues. Returns the ordinals that make the deferred proxies wait.
+    fn add_queues(&self, ledger: &mut Ledger, plan: &mut Plan, message: &Outgoing<'_>) -> Vec<(NodeId, u64)> {
+        let Plan { routing, readers, groups, distant_groups, .. } = plan;
+        let is_deferred = |node: &NodeId| routing.defers(node, self.matcher.boundary.side_of(node));
+        let ordinals = if routing.is_unrouted() { defer(ledger, readers, &is_deferred) } else { Vec::new() };
+        readers.extend(routing.queues.iter().map(|side| unrouted::queue_of(ledger, message.realm, *side)));
+        for group in distant_groups.drain(..) {
+            readers.push(self.group_backlog(ledger, message.realm, &group));
             groups.push(group);
         }
         readers.sort_unstable();
-        let bytes = encoded.len();
+        ordinals
+    }
+
+    /// Checks the room in the plan's backlogs, and removes those that need no copy. Returns `None` if the live message suffices.
+    fn admit(
+        &self,
+        ledger: &Ledger,
+        plan: &mut Plan,
+        message: &Outgoing<'_>,
+        bytes: usize,
+        id_hash: Option<IdHash>,
+    ) -> Result<Option<Admission>, DurableError> {
+        let Plan { readers, optional, .. } = plan;
         let refusal = |reader: &Reader| ledger.refusal_of(reader, bytes).filter(|_| !reader.is_expired());
         if optional.and_then(|id| refusal(ledger.reader(id)?)).is_some() {
-            readers.retain(|id| Some(*id) != optional);
+            readers.retain(|id| Some(*id) != *optional);
             if readers.is_empty() {
                 return Ok(None);
             }
         }
-        let matching = || readers.iter().filter_map(|id| ledger.reader(*id));
-        let is_best_effort = |reader: &Reader| matches!(message.exemption, Some(Exemption::BestEffort(name)) if is_local_named(reader, name));
-        let mut refusals = matching().filter_map(|reader| Some((refusal(reader)?, reader)));
+        let is_best_effort = |reader: &Reader| match message.exemption {
+            Some(Exemption::BestEffort(name)) => is_local_named(reader, name),
+            _ => false,
+        };
+        let matching = readers.iter().filter_map(|id| ledger.reader(*id));
+        let mut refusals = matching.filter_map(|reader| Some((refusal(reader)?, reader)));
         let dropped = refusals.clone().count();
         if message.is_acknowledged
             && let Some((refusal, reader)) =
                 refusals.find(|(refusal, reader)| *refusal != Refusal::Displaced && !is_best_effort(reader))
         {
             self.metrics.refused.inc();
-            return Err(self.describe(&ledger, refusal, reader));
+            return Err(self.describe(ledger, refusal, reader));
         }
         // Remote nodes do their own deduplication by message id.
         let matched = readers.len();
@@ -169,24 +259,40 @@ impl Shared {
             }
             _ => true,
         });
-        let is_repeated = readers.len() < matched;
-        if message.is_acknowledged && dropped > 0 {
-            ordinals.extend(displaced_proxies(&ledger, &readers, bytes));
-        }
-        let now = self.message_clock.stamp(&mut ledger);
-        let mut tracker = self.series.lock();
-        let series = tracker.list(&series_ids, ledger.next_index());
-        encoded[bytes - series.len()..].copy_from_slice(&series);
-        let entry = ledger.publish(&readers, encoded.into(), id_hash, now);
-        if let Some(entry) = &entry {
-            tracker.advance(&series_ids, entry.index);
-        }
-        drop(tracker);
+        Ok(Some(Admission { dropped, is_repeated: readers.len() < matched }))
+    }
 
+    /// Appends a message to the plan's backlogs. Returns its entry unless all have dropped it, and its encoded series.
+    fn store_entry(
+        &self,
+        ledger: &mut Ledger,
+        plan: &Plan,
+        mut encoded: Vec<u8>,
+        id_hash: Option<IdHash>,
+    ) -> (Option<Arc<Entry>>, Vec<u8>) {
+        let now = self.message_clock.stamp(ledger);
+        let mut tracker = self.series.lock();
+        let series = tracker.list(&plan.series_ids, ledger.next_index());
+        let start = encoded.len() - series.len();
+        encoded[start..].copy_from_slice(&series);
+        let entry = ledger.publish(&plan.readers, encoded.into(), id_hash, now);
+        if let Some(entry) = &entry {
+            tracker.advance(&plan.series_ids, entry.index);
+        }
+        (entry, series)
+    }
+
+    /// Wakes the readers of a new entry, and counts them in `recorded`. Adds the ordinals of the proxies among them.
+    fn announce_entry(
+        &self,
+        ledger: &Ledger,
+        entry: &Arc<Entry>,
+        is_acknowledged: bool,
+        ordinals: &mut Vec<(NodeId, u64)>,
+        recorded: &mut Recorded,
+    ) {
         let mut owners = Vec::new();
-        let mut local = 0;
-        let mut index = 0;
-        for tag in entry.iter().flat_map(|entry| &entry.tags) {
+        for tag in &entry.tags {
             let Some(reader @ Reader { destination, barriers, .. }) = ledger.reader(tag.reader) else {
                 continue;
             };
@@ -198,10 +304,9 @@ impl Shared {
                         // Zero makes the proxy wait for the durable copy.
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
-                    if let Some(entry) = entry.as_ref().filter(|_| message.is_acknowledged && is_next)
-                        && self.attached.reserve(&owner, tag.reader, reader, entry)
+                    if is_acknowledged && is_next && self.attached.reserve(&owner, tag.reader, reader, entry)
                     {
-                        index = entry.index;
+                        recorded.index = entry.index;
                     }
                     self.wake_forwarder(tag.reader);
                 }
@@ -211,52 +316,12 @@ impl Shared {
                     self.store.wake_reader(tag.reader);
                 }
                 None if !destination.group.is_empty() => _ = self.store.wake_reader(tag.reader),
-                None => local += usize::from(!unrouted::is_queue(reader)),
+                None => recorded.local += usize::from(!unrouted::is_queue(reader)),
             }
         }
-        let wait_max = match is_local_first {
-            true if readers.iter().any(|id| ledger.slow.contains(id)) => Duration::ZERO,
-            true => PROMPT,
-            false => CONFIRMATION_TIMEOUT,
-        };
-        let run = ledger.run();
-        drop(ledger);
-        self.store.wake_writer();
-        self.metrics.stored.inc_by(u64::from(entry.is_some()));
         owners.sort_unstable();
         owners.dedup();
-        ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
-        let position = match &entry {
-            _ if ordinals.is_empty() => Bytes::new(),
-            Some(entry) => position::with_series(position::encode(run, entry.index, &ordinals), &series),
-            None if dropped > 0 => position::encode(run, 0, &ordinals).into(),
-            None => Bytes::new(),
-        };
-        let peers = owners.len();
-        let id_for_groups = entry.as_ref().filter(|_| is_unrouted).map(|it| message_id(it.run, it.index));
-        Ok(Some(Recorded {
-            shared: self.clone(),
-            entry,
-            is_repeated,
-            group_backlogs: Vec::new(),
-            wait_max,
-            position,
-            index,
-            peers,
-            local,
-            dropped,
-            groups,
-            id_for_groups,
-        }))
-    }
-
-    /// Returns whether a message is for a subscription on one side, or must be kept for those that are still unknown.
-    fn may_concern(&self, side: Side, message: &Outgoing<'_>, readers: &[ReaderId]) -> bool {
-        let may_be_wanted =
-            side == Side::Scope || self.matcher.boundary.may_leave(message.realm, message.topic);
-        let mut owners = readers.iter().filter_map(|id| self.store.ledger().remote_owner(*id));
-        (message.is_acknowledged && may_be_wanted)
-            || owners.any(|it| self.matcher.boundary.side_of(&it) == side)
+        recorded.peers = owners.len();
     }
 
     /// Stops storing messages for this node's proxy once it has restored its sessions. Waits for its backlog to

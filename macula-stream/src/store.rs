@@ -57,7 +57,7 @@ use tokio::sync::Notify;
 
 pub(crate) use self::disk::{Directory, Disk};
 use self::files::Files;
-pub(crate) use self::ids::hash_id;
+pub(crate) use self::ids::{IdHash, hash_id};
 pub(crate) use self::ledger::{CAUGHT_UP_KEY, COMPARED_KEY, IDLE_SAVE_SECS, Ledger, TIMELINE_KEY};
 pub use self::losses::LossJournal;
 pub(crate) use self::losses::StoredLoss;
