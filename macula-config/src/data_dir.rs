@@ -1,62 +1,6 @@
-//! The layout of a node's data directory, and the location of its admin socket.
+//! A node's data directory, and the location of its admin socket. [`macula_files::layout`] lists the directory's entries.
 //!
 //! ```text
-//!  DATA_DIR/                  created with mode 0700
-//!  ├── lock                   locked while a node runs; contains its process id
-//!  ├── node.key               the private key, which determines the node's id
-//!  ├── node.key.stamp         records that file's identity, so that a copy is detected
-//!  ├── board.json             the machines on which a site's card has run, so that a clone is detected
-//!  ├── node.name              the name of the last run, for a backup of the stopped node
-//!  ├── release                the version of the last run, and the format of the directory
-//!  ├── upgrade.trial          marks that this version has yet to confirm its upgrade
-//!  ├── upgrade.hold           created by the operator, to postpone that confirmation
-//!  ├── restored.json          the backup from which the node was restored, and whether it has resumed
-//!  ├── peers.json             peers saved for the next run
-//!  ├── members                the saved member list, in a mesh with private sites
-//!  ├── routing.table          the saved routing table
-//!  ├── notices                members' certificates and statements of the mesh's authorities
-//!  ├── sites.json             the names of enrolled nodes, and when they were last seen
-//!  ├── scope.json             the nodes of the scope, and the rules that its retained values follow
-//!  ├── mesh/                  the node's certificate in a closed mesh (docs/reference/mesh.md)
-//!  ├── mesh.former/           that directory and the Raft groups, as they were before `fleet join`
-//!  ├── policy.deployed        the signed policy that an operator deployed to the mesh
-//!  ├── fleet.json             the applied fleet file, at a server
-//!  ├── fleet-sites.json       the version of it that each site last had
-//!  ├── assignment.json        a site's part of that file
-//!  ├── port                   the last port used, if none is configured
-//!  ├── saved-config.json      values saved with `config set --save`, and their trials
-//!  ├── *.copy                 copies of that file and of others that restrict the node, for their repair
-//!  ├── *.json.journal         recent changes of a large list; `notices` has one too
-//!  ├── last-good/             copies of the configuration file and of restricting files that it names
-//!  ├── tokens.json            hashes of access tokens (docs/reference/console.md)
-//!  ├── sessions.json          browser sessions, keyed by cookie hash
-//!  ├── https.pem              the generated HTTPS certificate, if none is configured
-//!  ├── https-rsa.pem          its RSA counterpart, once a gateway client has needed it
-//!  ├── groups.redb            Raft state of elections, locks and logs
-//!  ├── groups.redb.journal    recent writes; must be kept together with groups.redb
-//!  ├── groups.redb.made       marks that both were created, so that their loss is detected
-//!  ├── groups.redb.stamp      records their version, so that a restored backup is detected
-//!  ├── groups.redb.reserve    empty space that is released when the disk is full
-//!  ├── groups.backed-up       marks the time of their last backup
-//!  ├── state.redb             shared state, including replicas held for other nodes
-//!  ├── state.redb.journal     recent writes; empty after a graceful stop
-//!  ├── state.blobs/           the payloads of large retained values
-//!  ├── state.role             whether a node behind a NAT is a replica of shared state
-//!  ├── durable/               the outbox, and the queues of durable subscriptions
-//!  ├── plugins/               the plugins' deployments, modules and state
-//!  ├── gateway.redb           sessions of gateway clients
-//!  ├── gateway.redb.journal   recent writes; must be kept together with gateway.redb
-//!  ├── gateway.redb.reserve   empty space that is released when the disk is full
-//!  ├── gateway-lapses.json    wills and messages that other gateways may have missed
-//!  ├── site-wills/            the wills that a server publishes for missing sites
-//!  ├── handovers/             the sessions that a server keeps for the boards that replace others
-//!  ├── audited-config.json    the values of the last start, for the audit trail
-//!  ├── gateway-usage.json     each user's part of the shared state
-//!  ├── users.made             marks that the users file had users, so that their loss is detected
-//!  ├── backup.tmp/            links to the files of a backup in progress
-//!  ├── restore.tmp/           the files of a restore in progress
-//!  └── *.redb.damaged*        unreadable databases that were replaced
-//!
 //!  ~/.local/state/macula/.locations/     `node.data_dir` and `node.name` of each configuration file
 //!  $XDG_RUNTIME_DIR/macula/NAME.sock     the admin socket
 //!  ~/.local/state/macula/run/NAME.sock   a link to it, for sessions without that variable
@@ -64,7 +8,7 @@
 //! ```
 
 mod reset;
-mod transient;
+mod scratch;
 pub mod upgrade;
 #[cfg(test)]
 mod upgrade_test;
@@ -75,12 +19,12 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use macula_transport::file::create_private;
-use macula_transport::file::{adopt, create_adopted, replace_own};
-use macula_transport::sys::DiskSpace;
-use macula_trust::last_good::LastGood;
+pub use macula_files::create_private;
+use macula_files::last_good::LastGood;
+pub use macula_files::layout::{BACKUP_SCRATCH, GROUPS_BACKUP_MARKER, RESTORE_SCRATCH, is_transient};
+use macula_files::sys::DiskSpace;
+use macula_files::{adopt, create_adopted, replace_own};
 
-pub use self::transient::{BACKUP_SCRATCH, GROUPS_BACKUP_MARKER, RESTORE_SCRATCH, is_transient};
 use crate::Sections;
 #[allow(deprecated)]
 pub use crate::deprecated::Places;
@@ -299,7 +243,7 @@ impl DataDir {
         }
         create_adopted(&path).map_err(|cause| failed(&path, cause))?;
         let lock = lock(&path)?;
-        transient::clean_up(&path).map_err(|cause| failed(&path, cause))?;
+        scratch::clean_up(&path).map_err(|cause| failed(&path, cause))?;
         Ok(Self { path, lock })
     }
 
@@ -310,7 +254,7 @@ impl DataDir {
     pub fn open_to_read(path: impl Into<PathBuf>) -> Result<Self, DataDirError> {
         let path = path.into();
         match Self::open(&path) {
-            Err(DataDirError::Io { .. }) if !transient::is_restore_unfinished(&path) => {
+            Err(DataDirError::Io { .. }) if !scratch::is_restore_unfinished(&path) => {
                 let lock = FileLock::acquire_read_only(&path.join("lock"))
                     .map_err(|error| lock_error(&path, error))?;
                 Ok(Self { path, lock })
@@ -325,7 +269,7 @@ impl DataDir {
     /// # Errors
     /// [`DataDirError::Io`] on an I/O error.
     pub fn commit_restore(&self) -> Result<(), DataDirError> {
-        transient::commit_restore(&self.path).map_err(|cause| failed(&self.path, cause))
+        scratch::commit_restore(&self.path).map_err(|cause| failed(&self.path, cause))
     }
 
     /// Releases the lock before this is dropped. The caller must have closed all files in the directory.

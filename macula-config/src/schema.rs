@@ -13,9 +13,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use macula_discovery::Seed;
+use macula_files::sys::DiskBytes;
 use macula_membership::{HEARTBEAT_INTERVAL_MAX, HEARTBEAT_INTERVAL_MIN, TAGS_MAX};
 use macula_proto::{NodeId, Realm};
-use macula_transport::sys::DiskBytes;
 use macula_trust::Ticket;
 
 use self::field::{

@@ -16,9 +16,9 @@ use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
+use macula_files::adopt;
+use macula_files::sys::{rename, sync_all};
 use macula_storage::{StoreFile, commit_staged, discard_staged, staging_path, sync_directory, with_suffix};
-use macula_transport::file::adopt;
-use macula_transport::sys::{rename, sync_all};
 use redb::{Database, DatabaseError, StorageError};
 
 use crate::StoreError;

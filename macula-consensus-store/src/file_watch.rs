@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use macula_transport::sys::FileId;
+use macula_files::sys::FileId;
 
 use crate::StoreError;
 use crate::location::StoreLocation;

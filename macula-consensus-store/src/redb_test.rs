@@ -196,7 +196,7 @@ async fn file_is_rewritten_after_a_failed_sync() {
     write_durably(&store, GROUPS[0], vote("kept")).await.unwrap();
     drop(store);
     // A changed inode shows that the file was replaced, not rewritten in place.
-    let inode = || macula_transport::sys::FileId::at(&path).unwrap();
+    let inode = || macula_files::sys::FileId::at(&path).unwrap();
     let old = inode();
     assert!(!file::renew(location.clone(), options).unwrap().is_own);
     assert_eq!(old, inode(), "a rejected write needs no copy");

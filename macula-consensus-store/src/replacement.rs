@@ -83,7 +83,7 @@ pub(crate) fn make(
 pub(crate) fn exchange(path: &Path) -> Result<PathBuf, StoreError> {
     let exchanged = create_marker(path).and_then(|()| {
         for (from, to) in moves(path).iter().filter(|(from, _)| from.exists()) {
-            macula_transport::sys::rename(from, to)?;
+            macula_files::sys::rename(from, to)?;
         }
         stamp::remove(path)?;
         commit_staged(path)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use macula_transport::sys::file_generation;
+use macula_files::sys::file_generation;
 use parking_lot::Mutex;
 use redb::{
     Database, Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,

@@ -18,8 +18,8 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use macula_files::sys::{file_generation, sync_all};
 use macula_storage::{discard_staged, staging_path, with_suffix};
-use macula_transport::sys::{file_generation, sync_all};
 
 use crate::clock::now;
 use crate::journal::JournalPosition;
@@ -159,10 +159,10 @@ impl Stamper {
         let new = staging_path(&self.path);
         let written = || {
             let mut file = File::create_new(&new)?;
-            macula_transport::file::adopt(&new);
+            macula_files::adopt(&new);
             let generation = file_generation(&new).unwrap_or(0);
             file.write_all(format!("{:x} {record:x} {generation:x}\n{TEXT}\n", self.opening).as_bytes())?;
-            macula_transport::sys::rename(&new, &self.path)
+            macula_files::sys::rename(&new, &self.path)
         };
         // Remove the file on failure, since a leftover would have an outdated generation.
         written().inspect_err(|_| discard_staged(&self.path))

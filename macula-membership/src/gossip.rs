@@ -320,7 +320,12 @@ impl GossipQueue {
             let update = self.items[**slot as usize].as_ref().map(|item| &item.update);
             update.is_some_and(|update| update.subject() == *subject && outdated(category(update)))
         };
-        let found: Vec<u32> = self.slots.iter_hash(hash).filter(is_outdated).copied().collect();
+        let mut found: Vec<u32> = Vec::new();
+        // A search without a match visits all slots that have the hash.
+        self.slots.find(hash, |slot| {
+            found.extend(is_outdated(&slot).then_some(*slot));
+            false
+        });
         for slot in found {
             self.remove(slot);
         }

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_files::sys::DiskBytes;
 use macula_proto::Name;
 use macula_storage::sync_directory;
-use macula_transport::sys::DiskBytes;
+use macula_transport::disk_writes;
 use macula_transport::tasks::spawn_blocking;
-use macula_transport::{disk_writes, file};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
@@ -275,11 +275,11 @@ impl Drop for BlobPin<'_> {
 
 fn write_file(directory: &Path, key: BlobKey, content: &[u8]) -> io::Result<()> {
     if !directory.exists() {
-        file::create_adopted(directory)?;
+        macula_files::create_adopted(directory)?;
         // Both the realm's directory and its parent may be new.
         directory.ancestors().take(2).try_for_each(sync_directory)?;
     }
-    file::replace_own(&directory.join(key.file_name()), content)
+    macula_files::replace_own(&directory.join(key.file_name()), content)
 }
 
 /// The hash and length by which a sealed value refers to a blob.

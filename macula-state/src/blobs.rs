@@ -18,9 +18,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use macula_files::sys::DiskBytes;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
-use macula_transport::sys::DiskBytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::BlobRecord;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_files::sys::DiskBytes;
 use macula_proto::NodeId;
-use macula_transport::sys::DiskBytes;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;

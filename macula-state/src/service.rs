@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use macula_files::sys::DiskBytes;
 use macula_proto::{Access, Action, Clock, Events, Gate, NodeId, Permit, Realm};
-use macula_transport::sys::DiskBytes;
 use macula_transport::{Transport, deadline_in};
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;

@@ -3,8 +3,8 @@
 //! Every value names its author, so the usage needs no records of its own and survives a restart. Only a site's own
 //! messages are refused: data that one server has accepted is accepted by the others, so they converge.
 
+use macula_files::sys::DiskBytes;
 use macula_proto::NodeId;
-use macula_transport::sys::DiskBytes;
 
 use crate::actor::Actor;
 use crate::content::DeltaPayload;

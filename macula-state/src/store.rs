@@ -26,6 +26,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use macula_files::sys::FileId;
 use macula_proto::Realm;
 use macula_proto::sort::CollectTree as _;
 use macula_storage::journal::{Journal, JournalId, Record, SECTOR_BYTES};
@@ -33,7 +34,6 @@ use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
     is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
 };
-use macula_transport::sys::FileId;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     Database, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _, TableDefinition,
@@ -618,7 +618,7 @@ fn create_staged(path: &Path) -> Result<Database, Error> {
         fs::remove_file(&new)?;
     }
     let database = create_verified(&new)?;
-    macula_transport::file::adopt(&new);
+    macula_files::adopt(&new);
     write(&database, &[], |_| Ok(()))?;
     Ok(database)
 }

@@ -304,7 +304,7 @@ fn corrupted_after_opening(path: &Path) -> (StateStore, ObjectTable) {
     save(&store, &mut table).unwrap();
     let garbage = vec![0xff; fs::metadata(path).unwrap().len() as usize - PAGE_BYTES];
     let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-    macula_transport::sys::write_all_at(&file, &garbage, PAGE_BYTES as u64).unwrap();
+    macula_files::sys::write_all_at(&file, &garbage, PAGE_BYTES as u64).unwrap();
     (store, table)
 }
 

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use macula_transport::sys;
+use macula_files::sys;
 
 /// Renames a damaged file by appending `.damaged`, and returns its new path.
 ///

@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use macula_transport::sys::DiskSpace;
+use macula_files::sys::DiskSpace;
 
 use super::{file, sys};
 
@@ -118,7 +118,7 @@ impl ReservedSpace for ReserveFile {
     fn hold(&self, bytes: u64) -> io::Result<()> {
         let held = self.held();
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.file)?;
-        macula_transport::file::adopt(&self.file);
+        macula_files::adopt(&self.file);
         if bytes <= held {
             return file.set_len(bytes);
         }

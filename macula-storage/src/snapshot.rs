@@ -22,8 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-pub use macula_transport::sys::FileId;
-use macula_transport::sys::{create_private_once, inspect};
+pub use macula_files::sys::FileId;
+use macula_files::sys::{create_private_once, inspect};
 use parking_lot::{Mutex, RwLock};
 
 pub use self::frozen::SnapshotFile;
@@ -212,7 +212,7 @@ impl Scratch {
         let _ = fs::remove_dir_all(path);
         // On a full disk, a snapshot works without the directory as long as nothing is overwritten.
         let _ = create_private_once(path);
-        macula_transport::file::adopt(path);
+        macula_files::adopt(path);
         Ok(Self(path.to_owned()))
     }
 }

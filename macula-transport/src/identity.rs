@@ -97,7 +97,7 @@ impl Identity {
         let file_error = |cause| IdentityError::File { path: path.to_owned(), cause };
         match credential::read(path) {
             Ok(content) => {
-                warn_if_readable(path);
+                macula_files::warn_if_readable(path);
                 let secret = read_key(&content).map_err(|cause| IdentityError::Content {
                     path: path.to_owned(),
                     cause: Box::new(cause),
@@ -138,7 +138,7 @@ impl Identity {
             IdentityError::Content { path: path.to_owned(), cause }
         };
         let secret = read_key(&read(key)?).map_err(|cause| content_error(key, cause))?;
-        warn_if_readable(key);
+        macula_files::warn_if_readable(key);
         Self::certified(secret, &read(chain)?).map_err(|cause| content_error(chain, cause))
     }
 
@@ -334,14 +334,7 @@ fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    crate::file::create(path, content)
-}
-
-fn warn_if_readable(path: &Path) {
-    if crate::sys::is_shared(path).is_ok_and(|is_shared| is_shared) {
-        let advice = crate::sys::PRIVACY_ADVICE.file;
-        tracing::warn!(path = %path.display(), "other users can read this key file; {advice}");
-    }
+    macula_files::create(path, content)
 }
 
 #[cfg(test)]

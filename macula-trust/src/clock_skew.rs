@@ -13,8 +13,8 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use macula_files::{load_or_quarantine, replace_own};
 use macula_proto::UnixMillis;
-use macula_transport::file::{load_or_quarantine, replace_own};
 use parking_lot::Mutex;
 
 /// How far a date may be in the future without counting as postdated, in milliseconds.

@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use macula_files::{digest, is_pipe};
 use macula_proto::{Events, LayerEvent, Severity, report};
-use macula_transport::file::{digest, is_pipe};
 use macula_transport::tasks::spawn_blocking;
 use macula_transport::{
     BindError, CertificateWarning, Identity, IdentityError, QuicTransport, Refusal, Transport as _, Trust,
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::MeshFiles;
 use crate::file_watch::FileWatch;
 use crate::gossip::{TrustAnchors, TrustStore};
-use crate::last_good::LastGood;
+use macula_files::last_good::LastGood;
 
 /// Number of polls between validity checks. Certificates and lists expire even when no file changes.
 const POLLS_PER_CHECK: u64 = 10;

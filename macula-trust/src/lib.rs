@@ -60,12 +60,13 @@ mod credentials;
 mod error;
 mod file_watch;
 pub mod gossip;
-pub mod last_good;
 pub mod policy;
 mod realm_keys;
 mod status;
 mod ticket;
 mod unsaved;
+
+pub use macula_files::last_good;
 
 pub use certificates::{
     BoardDecision, CertificateManager, CertificateSettings, CopyGuard, FleetTerms, Invitation, Invite,

@@ -33,9 +33,9 @@ use std::time::Duration;
 
 use macula_config::credentials;
 use macula_config::data_dir::{BACKUP_SCRATCH, GROUPS_BACKUP_MARKER, is_transient};
+use macula_files::replace_own;
 use macula_platform::storage::snapshot::{Snapshot, SnapshotDraft};
 use macula_proto::erase::boxed;
-use macula_transport::file::replace_own;
 use macula_transport::tasks::spawn_blocking;
 use macula_trust::{KeyVersion, MeshFiles};
 use tokio::time::timeout;

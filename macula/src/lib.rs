@@ -143,15 +143,16 @@ pub mod testing;
 pub mod trace;
 mod usage;
 
-/// The node's data directory and admin socket path. See [`macula_config::data_dir`] for the layout.
+/// The node's data directory and admin socket path. See [`layout`](data_dir::layout) for its entries.
 pub mod data_dir {
     #[allow(deprecated)]
     pub use macula_config::data_dir::Places;
     pub use macula_config::data_dir::{
         BaseDirs, DataDir, DataDirError, SOCKET_PATH_BYTES_MAX, create_private, upgrade,
     };
+    pub use macula_files::last_good::{Mirrored, MirroredFile};
+    pub use macula_files::{checksummed, layout};
     pub use macula_transport::file;
-    pub use macula_trust::last_good::{Mirrored, MirroredFile};
 }
 
 /// Detection of file descriptor exhaustion, which stops a process from accepting connections and opening

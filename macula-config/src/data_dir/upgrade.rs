@@ -10,9 +10,9 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
 
-use macula_transport::file::replace_own;
-pub(super) use macula_transport::file::upgrade::TRIAL_FILE;
-pub use macula_transport::file::upgrade::{HOLD_FILE, is_confirmed, is_held, is_on_trial};
+use macula_files::replace_own;
+pub(super) use macula_files::upgrade::TRIAL_FILE;
+pub use macula_files::upgrade::{HOLD_FILE, is_confirmed, is_held, is_on_trial};
 
 /// Time for which a new release must run without a restart to confirm its upgrade.
 pub const TRIAL_PERIOD: Duration = Duration::from_secs(15 * 60);

@@ -6,8 +6,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use macula_transport::file::create_adopted;
-use macula_trust::last_good::LastGood;
+use macula_files::create_adopted;
+use macula_files::last_good::LastGood;
 
 use super::{parse_toml, read_text};
 use crate::data_dir::BaseDirs;

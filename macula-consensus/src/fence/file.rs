@@ -103,7 +103,7 @@ impl FileFences {
             text.push_str(&format!("{} {} {name}\n", seen.exclusive, seen.any));
         }
         text.push_str(&format!("end {}\n", self.seen.len()));
-        macula_transport::file::replace_own(&self.path, text.as_bytes())
+        macula_files::replace_own(&self.path, text.as_bytes())
     }
 }
 

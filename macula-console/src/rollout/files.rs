@@ -1,30 +1,19 @@
 //! JSON files in the node's data directory. Each has a checksum and a copy, since damage could keep a removed user.
 
-use data_encoding::HEXLOWER;
 use macula::Node;
-use macula::data_dir::MirroredFile;
+use macula::data_dir::{MirroredFile, checksummed};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::value::{RawValue, to_raw_value};
-use sha2::{Digest as _, Sha256};
 
 use crate::api::ErrorCode;
 use crate::failure::Failure;
-
-/// The on-disk format. [`load`] also accepts bare content, and rewrites it in this format.
-#[derive(Serialize, Deserialize)]
-struct Checksummed<'a> {
-    sha256: &'a str,
-    #[serde(borrow)]
-    content: &'a RawValue,
-}
 
 struct Parsed<T> {
     content: T,
     has_checksum: bool,
 }
 
-/// Loads a file or its copy. Returns the default if neither exists, and `None` if neither is usable.
+/// Loads a file or its copy, and adds a missing checksum. Returns the default if neither exists, and `None` if neither is usable.
 pub(crate) fn load<T: Serialize + DeserializeOwned + Default>(node: &Node, name: &str) -> Option<T> {
     let Some(directory) = node.operator().data_dir() else { return Some(T::default()) };
     let loaded = MirroredFile::new(directory.join(name)).load(parse);
@@ -41,26 +30,14 @@ pub(crate) fn save(node: &Node, name: &str, content: &impl Serialize) -> Result<
         Failure::new(ErrorCode::Conflict, format!("cannot save {name}: {}", cause.to_string()))
     };
     let directory = node.operator().data_dir().ok_or_else(|| failed(&"the node has no data directory"))?;
-    let content = to_raw_value(content).map_err(|error| failed(&error))?;
-    let file = Checksummed { sha256: &checksum(&content), content: &content };
-    let file = serde_json::to_vec(&file).map_err(|error| failed(&error))?;
+    let file = checksummed::wrap(&serde_json::to_vec(content).map_err(|error| failed(&error))?);
     MirroredFile::new(directory.join(name)).write(&file).map_err(|error| failed(&error))
 }
 
 fn parse<T: DeserializeOwned>(file: &[u8]) -> Result<Parsed<T>, String> {
-    let (content, has_checksum) = match serde_json::from_slice(file) {
-        Ok(Checksummed { sha256, content }) if sha256 == checksum(content) => {
-            (content.get().as_bytes(), true)
-        }
-        Ok(_) => return Err("its checksum does not match".into()),
-        Err(_) => (file, false),
-    };
-    let content = serde_json::from_slice(content).map_err(|error| error.to_string())?;
-    Ok(Parsed { content, has_checksum })
-}
-
-fn checksum(content: &RawValue) -> String {
-    HEXLOWER.encode(&Sha256::digest(content.get()))
+    let verified = checksummed::verify(file)?;
+    let content = serde_json::from_slice(verified.unwrap_or(file)).map_err(|error| error.to_string())?;
+    Ok(Parsed { content, has_checksum: verified.is_some() })
 }
 
 #[cfg(test)]

@@ -226,6 +226,10 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
     stop(&user, "van", van);
     status_becomes("offline");
     assert_eq!(fleet(&user, "reset --node van").0, 2);
+    for node in ["node", "van"] {
+        let data_dir = user.home().join(".local/state/macula").join(node);
+        assert_eq!(macula::data_dir::layout::deviations(&data_dir).unwrap(), [""; 0], "{node}");
+    }
     let reset = user.json(&["--node", "van", "fleet", "reset", "--yes"]);
     let mut left: Vec<_> = fs::read_dir(reset["data_dir"].as_str().unwrap())
         .unwrap()

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use macula_files::sys::DiskBytes;
 use macula_proto::Realm;
-use macula_transport::sys::DiskBytes;
 
 use super::{HealthFinding, name};
 use crate::Finding;

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
-use macula_transport::file::is_pipe;
-use macula_transport::sys::DiskSpace;
+use macula_files::is_pipe;
+use macula_files::sys::DiskSpace;
 use macula_transport::{dates_warning, tls_files};
 use socket2::{Domain, Socket, Type};
 

@@ -4,9 +4,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use macula_files::{load_or_quarantine, replace_own};
 use macula_proto::limits::CONTACT_ADDRS_MAX;
 use macula_proto::{Contact, UnixMillis};
-use macula_transport::file::{load_or_quarantine, replace_own};
 use serde::{Deserialize, Serialize};
 
 use crate::join::ANCHORS_MAX;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use macula_files::{load_or_quarantine, replace_own};
 use macula_proto::{Contact, decode, wire};
-use macula_transport::file::{load_or_quarantine, replace_own};
 
 /// Size above which the file is treated as corrupt. This leaves room for 10,000 contacts with 8 addresses
 /// each.

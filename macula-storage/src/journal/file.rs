@@ -16,7 +16,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use macula_transport::sys::{private_options, read_exact_at, sync_data, write_all_at};
+use macula_files::sys::{private_options, read_exact_at, sync_data, write_all_at};
 use redb::StorageBackend;
 
 use super::record::SECTOR_BYTES;
@@ -239,7 +239,7 @@ impl JournalFile {
         let creates = mode == OpenMode::Create;
         let file = private_options().read(true).write(true).create(creates).truncate(false).open(path)?;
         if creates {
-            macula_transport::file::adopt(path);
+            macula_files::adopt(path);
             sync_directory(path)?;
         }
         Ok(Self { id: FileId::of(&file)?, file, path: path.to_owned() })

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 use std::path::PathBuf;
 
-use macula_transport::sys::{FileId, read_exact_at, write_all_at};
+use macula_files::sys::{FileId, read_exact_at, write_all_at};
 use parking_lot::Mutex;
 
 /// Unit in which old content is saved, which is the page size of the databases.

@@ -1,6 +1,6 @@
 use std::io::{Read as _, Write as _};
 
-use macula_transport::sys::write_all_at;
+use macula_files::sys::write_all_at;
 use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
 use super::*;
@@ -33,7 +33,7 @@ fn replacing_deleting_and_appending_do_not_affect_a_snapshot() {
     fs::remove_file(root.join("deleted early")).unwrap();
     fs::write(root.join("created early"), "old").unwrap();
     let snapshot = draft.freeze().unwrap();
-    macula_transport::file::replace(&root.join("replaced"), b"new").unwrap();
+    macula_files::replace(&root.join("replaced"), b"new").unwrap();
     fs::remove_dir_all(root.join("sub")).unwrap();
     File::options().append(true).open(root.join("appended")).unwrap().write_all(b"er").unwrap();
     let old =

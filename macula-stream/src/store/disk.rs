@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::PathBuf;
 
-use macula_transport::sys::{DiskSpace, private_options, rename, sync_data, sync_directory};
+use macula_files::sys::{DiskSpace, private_options, rename, sync_data, sync_directory};
 
 const SECTOR_BYTES: usize = 512;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 use std::{fs, io};
 
+use macula_files::replace_own;
 use macula_proto::{Timestamp, UnixMillis};
-use macula_transport::file::replace_own;
 use tokio::time::Instant;
 
 use super::files::MeshFiles;

@@ -25,8 +25,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use macula_files::{create_adopted, load_or_quarantine, replace_own};
 use macula_proto::{Clock as _, NodeId, Realm, SystemClock};
-use macula_transport::file::{create_adopted, load_or_quarantine, replace_own};
 use macula_transport::{
     Authority, AuthorityError, CertificateDer, CredentialError, Identity, Trust, certificate_key,
     certificate_name, certificates_pem,
@@ -35,8 +35,8 @@ use macula_transport::{
 use super::operations::first_member;
 use super::passphrase::{Passphrase, is_encrypted};
 use crate::MeshError;
-use crate::last_good::MirroredFile;
 use crate::realm_keys::{IssuedKeys, KeyRing};
+use macula_files::last_good::MirroredFile;
 
 /// Maximum size of the realm key file.
 const REALM_KEYS_BYTES_MAX: u64 = 1 << 20;

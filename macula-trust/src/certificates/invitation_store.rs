@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use macula_files::{JournaledFile, load_or_quarantine, replace_own};
 use macula_proto::{NodeId, Realm, UnixMillis};
 use macula_transport::Claims;
-use macula_transport::file::{JournaledFile, load_or_quarantine, replace_own};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula_files::JournaledFile;
 use macula_proto::FrameDecoder;
 use macula_transport::TrustError;
-use macula_transport::file::JournaledFile;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::notice::Notice;
-use crate::last_good::MirroredFile;
+use macula_files::last_good::MirroredFile;
 
 /// File header, with the format's name and version.
 const HEADER: &[u8] = b"macula notices 1\n";

@@ -24,9 +24,9 @@ use tokio::time::{sleep, timeout};
 use self::awaited::AwaitedFlag;
 use super::deployment::{DEPLOYED_BYTES_MAX, Deployment, DeploymentId};
 use super::{AdminLevel, AdminRefusal, AdminRequest, Policy, PolicyErrors, PolicyLoader, PolicySource};
-use crate::last_good::MirroredFile;
 use crate::unsaved::{SAVE_RETRY_INTERVAL, SaveStatus};
 use crate::{NodeStatus, StatusSource};
+use macula_files::last_good::MirroredFile;
 
 /// The name of a deployed policy in messages, where a file's path would be.
 const NAME: &str = "the deployed policy";

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{NodeGate, Policy, PolicyError, PolicyErrors, PolicyLoader};
 use crate::file_watch::FileWatch;
-use crate::last_good::LastGood;
+use macula_files::last_good::LastGood;
 
 /// The name under which the copy of the policy file is kept.
 const SETTING: &str = "security.policy_file";

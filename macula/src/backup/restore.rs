@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use macula_config::data_dir::{RESTORE_SCRATCH, is_transient};
+use macula_files::sys::{private_options, sync_all, sync_directory};
+use macula_files::{adopt, create_adopted};
 use macula_proto::{Clock as _, SystemClock};
-use macula_transport::file::{adopt, create_adopted};
-use macula_transport::sys::{private_options, sync_all, sync_directory};
 use macula_trust::{MeshError, MeshFiles};
 
 use super::reader::{Entry, Extractor};

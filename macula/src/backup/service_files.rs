@@ -5,7 +5,7 @@
 use std::path::{MAIN_SEPARATOR, Path};
 use std::{fs, io};
 
-use macula_transport::file::replace_own;
+use macula_files::replace_own;
 use serde_json::Value;
 
 use crate::config::decoded;

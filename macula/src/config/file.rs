@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use macula_config::ConfigError;
-use macula_trust::last_good::{Mirrored, MirroredFile};
+use macula_files::last_good::{Mirrored, MirroredFile};
 use serde::{Deserialize, Serialize};
 
 /// The content of the file. Values have the syntax of `config set`.

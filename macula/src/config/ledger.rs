@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use macula_config::check::Scrutiny;
 use macula_config::{Config, ConfigError, Entry, Origin, Raw};
+use macula_files::last_good::{LastGood, MirroredFile};
 use macula_proto::NodeId;
-use macula_trust::last_good::{LastGood, MirroredFile};
 
 use super::ConfigEdit;
 use super::file::{SavedFile, SavedTrial, put};

@@ -520,8 +520,7 @@ fn first_free_port(
             bound => {
                 let bound = bound?;
                 if last_run != Some(port)
-                    && let Err(error) =
-                        macula_transport::file::replace_own(port_file, format!("{port}\n").as_bytes())
+                    && let Err(error) = macula_files::replace_own(port_file, format!("{port}\n").as_bytes())
                 {
                     tracing::warn!(%error, path = %port_file.display(), "could not save the port; the next start may take another one");
                 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use macula_transport::file::{load_or_quarantine, replace_own};
+use macula_files::{load_or_quarantine, replace_own};
 
 use crate::config::{Config, Origin, redacted};
 

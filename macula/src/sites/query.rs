@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_files::sys::DiskSpace;
 use macula_proto::erase::boxed;
 use macula_proto::{Clock as _, Frame, FrameKind, NodeId, SystemClock, wire};
-use macula_transport::sys::DiskSpace;
 use macula_transport::tasks::TaskSet;
 use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::time::timeout;

@@ -11,26 +11,35 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 35] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
     ("macula-testkit", 0, Some(&[])),
     ("macula-proto", 0, Some(&[])),
-    ("macula-transport", 1, Some(&["macula-proto"])),
+    ("macula-files", 0, Some(&[])),
+    ("macula-transport", 1, Some(&["macula-proto", "macula-files"])),
     ("macula-membership", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-dht", 2, Some(&["macula-proto", "macula-transport"])),
-    ("macula-discovery", 2, Some(&["macula-proto", "macula-transport"])),
-    ("macula-trust", 2, Some(&["macula-proto", "macula-transport"])),
-    ("macula-storage", 2, Some(&["macula-transport"])),
+    ("macula-discovery", 2, Some(&["macula-files", "macula-proto", "macula-transport"])),
+    ("macula-trust", 2, Some(&["macula-files", "macula-proto", "macula-transport"])),
+    ("macula-storage", 1, Some(&["macula-files"])),
     ("macula-pubsub", 4, Some(&["macula-proto", "macula-transport", "macula-dht"])),
     ("macula-rpc", 4, Some(&["macula-proto", "macula-transport", "macula-dht"])),
-    ("macula-consensus-store", 3, Some(&["macula-proto", "macula-transport", "macula-storage"])),
-    ("macula-consensus", 4, Some(&["macula-proto", "macula-transport", "macula-consensus-store"])),
-    ("macula-state", 4, Some(&["macula-proto", "macula-transport", "macula-storage"])),
+    (
+        "macula-consensus-store",
+        3,
+        Some(&["macula-files", "macula-proto", "macula-transport", "macula-storage"]),
+    ),
+    (
+        "macula-consensus",
+        4,
+        Some(&["macula-files", "macula-proto", "macula-transport", "macula-consensus-store"]),
+    ),
+    ("macula-state", 4, Some(&["macula-files", "macula-proto", "macula-transport", "macula-storage"])),
     (
         "macula-platform",
         5,
         Some(&["macula-proto", "macula-transport", "macula-storage", "macula-consensus", "macula-state"]),
     ),
-    ("macula-stream", 6, Some(&["macula-proto", "macula-transport", "macula-pubsub"])),
+    ("macula-stream", 6, Some(&["macula-files", "macula-proto", "macula-transport", "macula-pubsub"])),
     ("macula-mqtt", 6, Some(&["macula-proto", "macula-pubsub"])),
     ("macula-diagnostics", 6, None),
     ("macula-config", 7, None),

@@ -142,8 +142,7 @@ fn in_place(path: &str, code: &str) -> Option<Violation> {
     let is_exempt = WITHOUT_DATA_DIRECTORY.iter().any(|part| path.contains(part));
     let is_product = path.starts_with("macula") && path.contains("/src/") && !is_exempt;
     let rewrites = ["fs::write(", "fs::copy(", "File::create("].iter().any(|call| code.contains(call));
-    let advice =
-        "a backup in progress would fail: use `macula_transport::file::replace_own` or `replace_unsynced`";
+    let advice = "a backup in progress would fail: use `macula_files::replace_own` or `replace_unsynced`";
     (is_product && rewrites).then(|| ("in-place", advice.to_owned()))
 }
 

@@ -193,7 +193,7 @@ impl StorageBackend for Disk {
             self.0.file.write_all_at(&page, at * PAGE_BYTES)?;
         }
         self.0.file.set_len(state.length)?;
-        macula_transport::file::sync_data(&self.0.file)
+        macula_files::sync_data(&self.0.file)
     }
 }
 

@@ -125,4 +125,5 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
     check::sign_ins(world).await;
     check::last_commands(world).await;
     check::deliveries(world, 0).await;
+    check::data_directories(world);
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use macula_transport::file::replace_own;
+use macula_files::replace_own;
 
 /// A flag that is stored as an empty file beside the deployment.
 pub(super) struct AwaitedFlag {

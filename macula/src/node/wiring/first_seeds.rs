@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use macula_discovery::PeersFile;
-use macula_transport::file::replace_own;
+use macula_files::replace_own;
 use macula_trust::{MeshFiles, Ticket};
 
 /// Saves the host names and addresses of a ticket that the node has just used. Blocks on disk I/O.

@@ -4,9 +4,9 @@
 //! id as the next one.
 
 use macula_config::{Config, Machine, NameSource};
+use macula_files::replace_own;
+use macula_files::sys::file_generation;
 use macula_proto::{Key, Realm};
-use macula_transport::file::replace_own;
-use macula_transport::sys::file_generation;
 use macula_transport::{Board, Claims, Identity};
 use macula_trust::policy::certified_scope;
 use serde::{Deserialize, Serialize};

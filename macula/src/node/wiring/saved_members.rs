@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use macula_files::{load_or_quarantine, replace_own};
 use macula_membership::{Membership as _, Swim};
 use macula_transport::AnyTransport;
-use macula_transport::file::{load_or_quarantine, replace_own};
 use macula_transport::tasks::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

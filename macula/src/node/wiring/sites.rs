@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_files::{JournaledFile, load_or_quarantine};
 use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, Timestamp, UnixMillis, report};
-use macula_transport::file::{JournaledFile, load_or_quarantine};
 use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Arrival, BoardVerdict, Transport as _};
 use macula_trust::{CertificateManager, MeshError};

@@ -131,6 +131,15 @@ pub(super) async fn convergence(world: &World) {
     .await;
 }
 
+/// Checks that the table of the data directory describes every node's files.
+pub(super) fn data_directories(world: &World) {
+    for host in world.boards.borrow().iter().chain([&world.server]) {
+        for deviation in macula_files::layout::deviations(&host.data_dir()).unwrap_or_default() {
+            world.fail("layout", &format!("in the data directory of {}, {deviation}", host.name));
+        }
+    }
+}
+
 pub(super) async fn sign_ins(world: &Rc<World>) {
     let common_user = world.revision().expect("no file is being applied").common_user();
     let mut tasks = JoinSet::new();

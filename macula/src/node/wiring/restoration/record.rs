@@ -3,9 +3,9 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use macula_files::replace_own;
+use macula_files::sys::file_generation;
 use macula_proto::{Clock as _, SystemClock};
-use macula_transport::file::replace_own;
-use macula_transport::sys::file_generation;
 use macula_trust::{MeshFiles, Provenance};
 use serde::{Deserialize, Serialize};
 

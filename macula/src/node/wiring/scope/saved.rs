@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use macula_files::{load_or_quarantine, replace_own};
 use macula_proto::{Name, NodeId};
 use macula_pubsub::{Pattern, Scope};
-use macula_transport::file::{load_or_quarantine, replace_own};
 use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -429,7 +429,7 @@ impl StatePeers for ReplicaRole {
 fn write(file: &Path, standby: Option<BTreeSet<Realm>>) -> io::Result<()> {
     let Some(standby) = standby else { return std::fs::remove_file(file) };
     let lines: Vec<_> = standby.iter().map(ToString::to_string).collect();
-    macula_transport::file::replace_unsynced(file, lines.join("\n").as_bytes())
+    macula_files::replace_unsynced(file, lines.join("\n").as_bytes())
 }
 
 /// Returns whether the `failed` replicas could hold a whole shard and outnumber the `live` ones. Replicas

@@ -3,9 +3,6 @@
 //! Access control lists take the place of modes. The administrators and the system keep their access, as root does on
 //! Unix.
 
-#[path = "windows_port.rs"]
-mod port;
-
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::windows::fs::{FileExt as _, OpenOptionsExt as _};
@@ -20,7 +17,6 @@ use windows_permissions::wrappers::{
 };
 use windows_permissions::{LocalBox, SecurityDescriptor};
 
-pub(crate) use self::port::Port;
 use super::{DiskSpace, FileId, PrivacyAdvice};
 
 pub(crate) const PRIVACY_ADVICE: PrivacyAdvice = PrivacyAdvice {
@@ -253,9 +249,9 @@ mod tests {
     fn replaced_file_keeps_its_access_list() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("users");
-        crate::file::replace(&path, b"old").unwrap();
+        crate::replace(&path, b"old").unwrap();
         set_access_list(&path, &format!("{}(A;;FR;;;WD)", access_list(&path).unwrap())).unwrap();
-        crate::file::replace(&path, b"new").unwrap();
+        crate::replace(&path, b"new").unwrap();
         assert!(is_shared(&path).unwrap());
     }
 }

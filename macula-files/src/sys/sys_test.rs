@@ -2,7 +2,6 @@ use std::fs;
 use std::io::ErrorKind;
 
 use super::*;
-use crate::file;
 
 #[test]
 fn id_follows_a_file_and_not_its_name() {
@@ -70,13 +69,13 @@ fn missing_directory_can_be_neither_synced_nor_measured() {
 fn new_files_and_directories_are_private() {
     let directory = tempfile::tempdir().unwrap();
     let inner = directory.path().join("a/b");
-    file::create_private(&inner).unwrap();
+    crate::create_private(&inner).unwrap();
     assert!(!is_shared(&inner).unwrap() && !is_shared(&directory.path().join("a")).unwrap());
     let key = directory.path().join("key");
-    file::create(&key, b"first").unwrap();
-    assert_eq!(file::create(&key, b"second").unwrap_err().kind(), ErrorKind::AlreadyExists);
+    crate::create(&key, b"first").unwrap();
+    assert_eq!(crate::create(&key, b"second").unwrap_err().kind(), ErrorKind::AlreadyExists);
     assert!(!is_shared(&key).unwrap());
-    file::replace(&key, b"third").unwrap();
+    crate::replace(&key, b"third").unwrap();
     assert!(!is_shared(&key).unwrap());
     assert_eq!(fs::read(&key).unwrap(), b"third");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
@@ -87,9 +86,9 @@ fn locked_directory_serialises_changes() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("tally");
     let add = || {
-        let _lock = file::lock_directory(&path).unwrap();
+        let _lock = crate::lock_directory(&path).unwrap();
         let tally = fs::read_to_string(&path).unwrap_or_default();
-        file::replace(&path, format!("{tally}|").as_bytes()).unwrap();
+        crate::replace(&path, format!("{tally}|").as_bytes()).unwrap();
     };
     std::thread::scope(|scope| (0..8).for_each(|_| drop(scope.spawn(add))));
     assert_eq!(fs::read(&path).unwrap().len(), 8);

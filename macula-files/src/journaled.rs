@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::upgrade::is_confirmed;
-use super::{create, replace_own, sync_directory};
 use crate::sys::{private_options, sync_data};
+use crate::upgrade::is_confirmed;
+use crate::write::{create, replace_own, sync_directory};
 
 /// Size below which a file is always replaced, since an append writes a few pages too.
 const JOURNALED_BYTES_MIN: u64 = 16 << 10;
@@ -28,7 +28,7 @@ const CHECKSUM_BYTES: usize = 8;
 /// releases ignore it, so the caller replaces a file that [has one](Self::has_journal) when the node starts.
 ///
 /// ```
-/// # use macula_transport::file::JournaledFile;
+/// # use macula_files::JournaledFile;
 /// # let directory = tempfile::tempdir()?;
 /// let mut file = JournaledFile::new(directory.path().join("names"), directory.path());
 /// if !file.append(b"ben\n") {
@@ -179,7 +179,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::file::upgrade::{HOLD_FILE, TRIAL_FILE};
+    use crate::upgrade::{HOLD_FILE, TRIAL_FILE};
 
     const LARGE: [u8; JOURNALED_BYTES_MIN as usize] = [7; _];
 

@@ -1,49 +1,10 @@
-//! The entries of a data directory that are no part of the node's data, and their cleanup.
+//! Commits a restore, and cleans up after an interrupted backup or restore.
 
 use std::path::Path;
 use std::{fs, io};
 
-use macula_transport::sys::{rename, sync_directory};
-
-use super::upgrade::{HOLD_FILE, TRIAL_FILE};
-
-/// The scratch directory of a backup in progress.
-pub const BACKUP_SCRATCH: &str = "backup.tmp";
-
-/// An empty file, which is rewritten after each backup that includes Raft groups.
-pub const GROUPS_BACKUP_MARKER: &str = "groups.backed-up";
-
-/// The directory into which a restore extracts files that it has not verified yet.
-pub const RESTORE_SCRATCH: &str = "restore.tmp";
-
-/// The name of that directory once it is complete, while its entries are moved up.
-const RESTORE_VERIFIED: &str = "restore.verified";
-
-const NAMES: [&str; 10] = [
-    "lock",
-    "lost+found",
-    BACKUP_SCRATCH,
-    GROUPS_BACKUP_MARKER,
-    RESTORE_SCRATCH,
-    RESTORE_VERIFIED,
-    HOLD_FILE,
-    TRIAL_FILE,
-    "durable/reserve",
-    "durable/compacted.tmp",
-];
-
-/// Suffixes of the databases' staging and reserve files.
-const SUFFIXES: [&str; 3] = [".redb.new", ".redb.stamp.new", ".redb.reserve"];
-
-/// Returns whether a path, relative to the data directory, is a lock, a temporary file or reserved space. A backup
-/// includes everything else.
-pub fn is_transient(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_top_level = path.parent() == Some(Path::new(""));
-    NAMES.iter().any(|transient| path == Path::new(transient))
-        || is_top_level && SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
-        || name.starts_with(".macula-") && name.ends_with(".tmp")
-}
+use macula_files::layout::{BACKUP_SCRATCH, RESTORE_SCRATCH, RESTORE_VERIFIED};
+use macula_files::sys::{rename, sync_directory};
 
 /// Makes the synced content of [`RESTORE_SCRATCH`] the content of `directory`.
 ///
@@ -84,16 +45,6 @@ pub(super) fn clean_up(directory: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::data_dir::DataDir;
-
-    #[test]
-    fn names_that_users_choose_are_not_mistaken_for_temporary_files() {
-        for path in ["lock", "state.redb.reserve", "groups.redb.stamp.new", "mesh/.macula-01.tmp"] {
-            assert!(is_transient(Path::new(path)), "{path}");
-        }
-        for path in ["links/lock", "links/a.redb.new", "state.blobs/com.tmp", "users.new", "state.redb"] {
-            assert!(!is_transient(Path::new(path)), "{path}");
-        }
-    }
 
     #[test]
     fn an_interrupted_restore_is_undone_or_completed() {

@@ -1,8 +1,5 @@
 //! The operations of [`sys`](super) on Linux, macOS and other Unix systems.
 
-#[path = "unix_port.rs"]
-mod port;
-
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{
@@ -12,7 +9,6 @@ use std::path::Path;
 
 use rustix::io::{Errno, retry_on_intr};
 
-pub(crate) use self::port::Port;
 use super::{DiskSpace, FileId, PrivacyAdvice};
 
 pub(crate) const PRIVACY_ADVICE: PrivacyAdvice =

@@ -8,8 +8,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf, absolute};
 
-use macula_transport::file::{create_adopted, replace_own};
 use sha2::{Digest as _, Sha256};
+
+use crate::write::{create_adopted, replace_own};
 
 /// Maximum size of a file that is read.
 const FILE_BYTES_MAX: u64 = 512 << 20;
@@ -107,7 +108,7 @@ impl MirroredFile {
     }
 
     /// Replaces the copy, after the caller has replaced the file.
-    pub(crate) fn write_copy(&self, content: &[u8]) {
+    pub fn write_copy(&self, content: &[u8]) {
         replace_copy(&self.copy(), content);
     }
 
