@@ -27,7 +27,7 @@ use tokio::io::{DuplexStream, duplex};
 use crate::api::{ErrorCode, REMOTE_PREFIX};
 use crate::caller::{Access, Caller};
 use crate::failure::Failure;
-use crate::older_sites::Safeguard;
+use crate::older_sites::RequestLimit;
 use crate::remote::USER_HEADER;
 use crate::shared::Shared;
 
@@ -76,7 +76,7 @@ pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Res
         true => connect_to_self(shared, &node, caller),
         false => node.operator().connect_admin(site).await.map_err(|error| failure(&node, site, error))?,
     };
-    let safeguard = Safeguard::of(&node, site, &head.method, path);
+    let limit = RequestLimit::of(&node, site, &head.method, path);
     drop(node);
     let lost = |_: hyper::Error| {
         let later = if head.method.is_safe() { "" } else { "; it may have carried out the request" };
@@ -85,12 +85,12 @@ pub(crate) async fn forward(shared: Arc<Shared>, request: Request) -> Result<Res
     };
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(lost)?;
     tokio::spawn(boxed(connection));
-    if let Some(safeguard) = safeguard {
+    if let Some(limit) = limit {
         let Some(version) = ask_version(&mut sender).await else {
             let why = format!("node {} has not reported its release; nothing was changed", site.short());
             return Err(Failure::new(ErrorCode::Unreachable, why));
         };
-        safeguard.check(site, &version)?;
+        limit.check(site, &version)?;
     }
     sender.send_request(forwarded).await.map(sanitize).map_err(lost)
 }

@@ -15,14 +15,14 @@ use crate::failure::Failure;
 type Release = (u32, u32);
 
 /// A limit on a request, which older releases lack.
-pub(crate) struct Safeguard {
+pub(crate) struct RequestLimit {
     since: Release,
     /// The effect of the request without the limit.
     excess: &'static str,
 }
 
-impl Safeguard {
-    /// Returns the safeguard on which a request to `site` relies, if there is one. `target` is its path and query.
+impl RequestLimit {
+    /// Returns the limit on which a request to `site` relies, if there is one. `target` is its path and query.
     pub(crate) fn of(node: &Node, site: NodeId, method: &Method, target: &str) -> Option<Self> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let segments: Vec<&str> = path.strip_prefix("/v1/")?.split('/').collect();
@@ -50,7 +50,7 @@ impl Safeguard {
         Some(Self { since, excess })
     }
 
-    /// Fails unless `version`, which `site` has reported, has the safeguard.
+    /// Fails unless `version`, which `site` has reported, has the limit.
     pub(crate) fn check(&self, site: NodeId, version: &str) -> Result<(), Failure> {
         let release = release_of(version);
         if release >= Some(self.since) {

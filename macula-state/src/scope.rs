@@ -26,9 +26,9 @@ use crate::register::Register;
 use crate::scope_link::{OwnWrites, ScopeLink};
 use crate::sealed::{SealedValue, own_value, sealed_id};
 use crate::selection::Selection;
-use crate::service::{RealmState, SharedState, Sides};
+use crate::service::{LinkedRealms, RealmState, SharedState};
 
-impl<'a> Sides<'a> {
+impl<'a> LinkedRealms<'a> {
     pub(crate) fn boundary(self) -> &'a dyn ScopeBoundary {
         &*self.link.boundary
     }
@@ -158,10 +158,10 @@ impl<T: Transport> SharedState<T> {
         self.cross_boundary();
     }
 
-    pub(crate) fn sides(&self) -> Option<Sides<'_>> {
+    pub(crate) fn sides(&self) -> Option<LinkedRealms<'_>> {
         let link = self.inner.scope.get()?;
         let scope = self.inner.realms.get(link.boundary.store_realm())?;
-        Some(Sides { link, scope, mesh: self.inner.realms.get(link.boundary.realm())? })
+        Some(LinkedRealms { link, scope, mesh: self.inner.realms.get(link.boundary.realm())? })
     }
 
     /// Passes on the values that have changed on either side.
@@ -177,7 +177,7 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    fn join_sides(&self, sides: Sides<'_>, own_writes: &OwnWrites, id: &ObjectId) {
+    fn join_sides(&self, sides: LinkedRealms<'_>, own_writes: &OwnWrites, id: &ObjectId) {
         let inside = sides.scope.register(id);
         let outside = sides.mesh.register(id);
         let boundary = sides.boundary();
@@ -229,7 +229,7 @@ impl<T: Transport> SharedState<T> {
     }
 
     /// Forgets this node's values from before its scope that have been copied into it, unless the mesh should get them.
-    fn discard_originals(&self, sides: Sides<'_>) {
+    fn discard_originals(&self, sides: LinkedRealms<'_>) {
         let boundary = sides.boundary();
         for id in sides.mesh.sealed_ids() {
             let original = sides.mesh.register(&id);
@@ -253,7 +253,7 @@ impl<T: Transport> SharedState<T> {
     /// Writes a value again under this node's signature, if the policy allows that.
     fn reissue(
         &self,
-        sides: Sides<'_>,
+        sides: LinkedRealms<'_>,
         side: &RealmState,
         id: &ObjectId,
         register: &Register,

@@ -31,7 +31,7 @@ use crate::content::{Content, DeltaPayload, Kind, horizon};
 use crate::error::{Result, StateError};
 use crate::now::Now;
 use crate::outbox::Durability;
-use crate::service::Sides;
+use crate::service::LinkedRealms;
 use crate::shard::Shard;
 
 /// How long a writer waits for all replicas to acknowledge a value.
@@ -319,7 +319,7 @@ impl<T: Transport> SharedState<T> {
         let copies = self.seal_in(realm, name, value.clone(), written, is_synced).await?;
         // Without a disk, an exported value is only safe once the mesh has it.
         if !self.inner.store.is_durable()
-            && let Some(boundary) = self.sides().map(Sides::boundary)
+            && let Some(boundary) = self.sides().map(LinkedRealms::boundary)
             && realm == boundary.store_realm()
             && boundary.may_leave(name, false)
         {

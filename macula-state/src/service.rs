@@ -226,7 +226,7 @@ pub(super) struct RealmState {
 
 /// A scope's link with the realms on its two sides.
 #[derive(Clone, Copy)]
-pub(crate) struct Sides<'a> {
+pub(crate) struct LinkedRealms<'a> {
     pub(crate) link: &'a ScopeLink,
     pub(crate) scope: &'a RealmState,
     pub(crate) mesh: &'a RealmState,

@@ -29,7 +29,7 @@ const READS_MAX: usize = 8;
 
 /// The MQTT clients that lack a topic's value.
 #[derive(Default)]
-struct Lacking {
+struct RefreshRecipients {
     /// Clients that receive the value as a live message.
     live: Vec<Recipient>,
     /// Clients that receive the value with the retain flag.
@@ -146,11 +146,11 @@ impl Router {
         topic: &Name,
         value: Option<&Message>,
         since: Option<Instant>,
-    ) -> Lacking {
+    ) -> RefreshRecipients {
         let patterns = self.audiences.lock().patterns(topic);
         let may_be_own = value.is_some_and(|value| value.publisher == self.node.node_id());
         let is_scoped = self.node.operator().scope().is_some();
-        let mut lacking = Lacking::default();
+        let mut lacking = RefreshRecipients::default();
         for recipient in self.audience(topic).iter().filter(|it| !(it.no_local && may_be_own)) {
             let looked_up_at = recipient.session.last_lookup(&patterns).filter(|at| Some(*at) >= since);
             let Some(looked_up_at) = looked_up_at else { continue };

@@ -49,7 +49,7 @@ pub(crate) struct Acks {
 }
 
 /// A guard for the time in which the outbox stores a message.
-struct Storing {
+struct PendingStore {
     acks: Arc<Acks>,
     publisher: NodeId,
     number: AckNumber,
@@ -178,7 +178,7 @@ impl Acks {
         if let Some(entry) = self.publishers.lock().get_mut(&publisher) {
             entry.storing.push_back(number);
         }
-        let storing = Storing { acks: self.clone(), publisher, number };
+        let storing = PendingStore { acks: self.clone(), publisher, number };
         Arc::new(move |receipt| storing.add(receipt))
     }
 
@@ -250,7 +250,7 @@ impl Acks {
     }
 }
 
-impl Storing {
+impl PendingStore {
     fn add(&self, receipt: &[u8]) {
         if let Some(entry) = self.acks.publishers.lock().get_mut(&self.publisher)
             && entry.receipts.len() < RECEIPTS_BYTES_MAX
@@ -261,7 +261,7 @@ impl Storing {
     }
 }
 
-impl Drop for Storing {
+impl Drop for PendingStore {
     fn drop(&mut self) {
         let mut publishers = self.acks.publishers.lock();
         let Some(entry) = publishers.get_mut(&self.publisher) else { return };

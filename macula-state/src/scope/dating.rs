@@ -12,7 +12,7 @@ use crate::mesh_time::TOLERANCE_MS;
 use crate::object::{Delta, ObjectId};
 use crate::register::Register;
 use crate::scope_link::{OwnWrite, OwnWrites};
-use crate::service::{SharedState, Sides};
+use crate::service::{LinkedRealms, SharedState};
 use crate::stamp::Stamp;
 
 /// Number of ticks after which the writes are checked for having been replaced.
@@ -26,7 +26,7 @@ const TICKS_AS_REPLICA: u32 = 30;
 
 impl OwnWrites {
     /// Returns whether this node has the other members' version of a register, if there are any.
-    fn knows_members(&self, sides: Sides<'_>, id: &ObjectId) -> bool {
+    fn knows_members(&self, sides: LinkedRealms<'_>, id: &ObjectId) -> bool {
         self.ticks >= TICKS_TO_MEET_MEMBERS || sides.scope.replica.lock().anti_entropy.is_compared(id.shard())
     }
 }
@@ -115,7 +115,7 @@ impl<T: Transport> SharedState<T> {
     }
 
     /// Dates the blind writes of earlier runs after any value of this node that only the replicas have kept.
-    fn date_inherited(&self, sides: Sides<'_>, own: &mut OwnWrites) {
+    fn date_inherited(&self, sides: LinkedRealms<'_>, own: &mut OwnWrites) {
         for id in std::mem::take(&mut own.inherited) {
             if sides.mesh.replica.lock().follows.unanswered().contains(&id) {
                 own.inherited.insert(id);
@@ -134,7 +134,7 @@ impl<T: Transport> SharedState<T> {
     /// Dates one write again if necessary. Returns `false` if its value has been replaced.
     fn date(
         &self,
-        sides: Sides<'_>,
+        sides: LinkedRealms<'_>,
         id: &ObjectId,
         write: &mut OwnWrite,
         steps_ms: i64,

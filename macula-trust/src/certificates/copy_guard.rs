@@ -48,9 +48,9 @@ pub struct CopyGuard {
 
 macula_proto::opaque_debug!(CopyGuard);
 
-/// The circumstances of a redemption, which are the payload of its request.
+/// The state of the node that redeems a ticket, which is the payload of its request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Circumstances {
+pub(super) struct RedemptionContext {
     /// Whether the ticket comes from the node's configuration, and not from an operator's command.
     pub(super) is_starting: bool,
     pub(super) may_be_copy: bool,
@@ -67,15 +67,15 @@ impl CopyGuard {
         Self { provenance, transport, is_starting: false }
     }
 
-    /// Fails if this node is a copy. Otherwise returns the circumstances by which `issuer` decides.
-    pub(super) async fn check(&self, issuer: &Contact) -> Result<Circumstances, Refused> {
+    /// Fails if this node is a copy. Otherwise returns the context by which `issuer` decides.
+    pub(super) async fn check(&self, issuer: &Contact) -> Result<RedemptionContext, Refused> {
         if self.provenance == Provenance::Copy
             || timeout(PROBE_TIMEOUT, self.is_duplicate(issuer)).await.unwrap_or(false)
         {
             return Err(Refused::SharedKey);
         }
         let may_be_copy = self.provenance == Provenance::Uncertain;
-        Ok(Circumstances { is_starting: self.is_starting, may_be_copy })
+        Ok(RedemptionContext { is_starting: self.is_starting, may_be_copy })
     }
 
     async fn is_duplicate(&self, issuer: &Contact) -> bool {
@@ -91,7 +91,7 @@ impl CopyGuard {
     }
 }
 
-impl Circumstances {
+impl RedemptionContext {
     pub(super) fn encode(self) -> Bytes {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         Bytes::copy_from_slice(&[flag(self.is_starting, STARTING)

@@ -3,7 +3,7 @@
 use macula_proto::{NodeId, UnixMillis};
 use macula_transport::Claims;
 
-use super::copy_guard::Circumstances;
+use super::copy_guard::RedemptionContext;
 use super::invite::FleetTerms;
 use super::refused::Refused;
 use super::site_names::Decisions;
@@ -100,7 +100,7 @@ pub(super) struct Enrollee {
     /// The claims of the node's newest certificate, unless it has none or is revoked.
     pub(super) claims: Option<Claims>,
     /// `None` if the node's release does not report them.
-    pub(super) circumstances: Option<Circumstances>,
+    pub(super) context: Option<RedemptionContext>,
     /// The nodes that have `name` as their scope and are not retired, or `None` while a restored issuer waits for them.
     pub(super) namesakes: Option<Vec<NodeId>>,
 }
@@ -233,9 +233,9 @@ impl Invitations {
         let new_scope = certified_scope(&invitation.claims.roles);
         let leaves_scope = certified_scope(&current.roles).is_some_and(|scope| Some(scope) != new_scope);
         let last_use = self.tickets.iter().rev().find_map(|it| it.use_by(enrollee.node));
-        match enrollee.circumstances {
-            Some(Circumstances { may_be_copy: true, .. }) => Err(Refused::SharedKey),
-            Some(Circumstances { is_starting: true, .. }) if leaves_scope => match new_scope {
+        match enrollee.context {
+            Some(RedemptionContext { may_be_copy: true, .. }) => Err(Refused::SharedKey),
+            Some(RedemptionContext { is_starting: true, .. }) if leaves_scope => match new_scope {
                 Some(_) => Err(Refused::SharedKey),
                 // Such a ticket may be in a configuration that all sites share, so they must still start.
                 None => {
@@ -251,7 +251,7 @@ impl Invitations {
 
     /// Returns whether the ticket at `index` would undo a later one.
     fn is_superseded(&self, index: usize, enrollee: &Enrollee) -> bool {
-        let Enrollee { node, claims, circumstances, .. } = enrollee;
+        let Enrollee { node, claims, context, .. } = enrollee;
         let invitation = &self.tickets[index];
         if claims.as_ref().is_none_or(|current| *current == invitation.claims) {
             return false;
@@ -259,7 +259,7 @@ impl Invitations {
         // Having used this ticket, the node can only have got other claims later, perhaps from another issuer.
         let has_used = |it: &Invitation| it.use_by(*node).is_some();
         has_used(invitation)
-            || circumstances.is_some_and(|it| it.is_starting) && self.tickets[index..].iter().any(has_used)
+            || context.is_some_and(|it| it.is_starting) && self.tickets[index..].iter().any(has_used)
     }
 
     /// Returns the claims of the ticket that most recently admitted `node`, ignoring uses before `since`.
@@ -330,7 +330,7 @@ mod tests {
             revoked_until: None,
             is_revoked: false,
             claims: None,
-            circumstances: None,
+            context: None,
         }
     }
 
@@ -352,9 +352,12 @@ mod tests {
         assert_eq!(all.all()[0].used.len(), 2);
     }
 
-    const START: Option<Circumstances> = Some(Circumstances { is_starting: true, may_be_copy: false });
-    const COMMAND: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: false });
-    const MOVED: Option<Circumstances> = Some(Circumstances { is_starting: false, may_be_copy: true });
+    const START: Option<RedemptionContext> =
+        Some(RedemptionContext { is_starting: true, may_be_copy: false });
+    const COMMAND: Option<RedemptionContext> =
+        Some(RedemptionContext { is_starting: false, may_be_copy: false });
+    const MOVED: Option<RedemptionContext> =
+        Some(RedemptionContext { is_starting: false, may_be_copy: true });
 
     fn fleet(terms: FleetTerms) -> Invitations {
         let mut all = Invitations::default();
@@ -398,7 +401,7 @@ mod tests {
 
     #[test]
     fn possible_copy_neither_changes_the_original_nor_uses_up_the_ticket() {
-        for (before, after, circumstances, name, is_accepted) in [
+        for (before, after, context, name, is_accepted) in [
             ("scope.van", "scope.shop", START, "n7", false),
             ("scope.van", "sensor", START, "n7", false),
             ("scope.van", "scope.shop", COMMAND, "n7", true),
@@ -411,8 +414,8 @@ mod tests {
             let mut all = all_of(&[for_role(1, before), for_role(2, after)]);
             let claims = all.redeem(NOW, &id(1), enrollee(7)).ok();
             let outcome =
-                all.redeem(NOW, &id(2), Enrollee { claims, circumstances, name: name.into(), ..enrollee(7) });
-            assert_eq!(outcome.is_ok(), is_accepted, "{before} to {after}, {circumstances:?}");
+                all.redeem(NOW, &id(2), Enrollee { claims, context, name: name.into(), ..enrollee(7) });
+            assert_eq!(outcome.is_ok(), is_accepted, "{before} to {after}, {context:?}");
             assert_eq!(all.all()[1].used.len(), usize::from(is_accepted));
         }
     }
@@ -422,12 +425,11 @@ mod tests {
         let mut all = all_of(&[for_role(1, "first"), for_role(2, "unused"), for_role(3, "latest")]);
         all.redeem(NOW, &id(1), enrollee(7)).unwrap();
         let claims = all.redeem(NOW, &id(3), enrollee(7)).ok();
-        let mut redeem = |n, circumstances| {
-            all.redeem(NOW, &id(n), Enrollee { claims: claims.clone(), circumstances, ..enrollee(7) })
-        };
-        for circumstances in [START, COMMAND, None] {
-            assert_eq!(redeem(1, circumstances), Err(Refused::Superseded));
-            assert!(redeem(3, circumstances).is_ok(), "the response may have been lost");
+        let mut redeem =
+            |n, context| all.redeem(NOW, &id(n), Enrollee { claims: claims.clone(), context, ..enrollee(7) });
+        for context in [START, COMMAND, None] {
+            assert_eq!(redeem(1, context), Err(Refused::Superseded));
+            assert!(redeem(3, context).is_ok(), "the response may have been lost");
         }
         assert_eq!(redeem(2, START), Err(Refused::Superseded));
         assert!(redeem(2, COMMAND).is_ok());

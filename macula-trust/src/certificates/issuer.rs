@@ -15,7 +15,7 @@ use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Applicant, Authority, CertificateDer, Certified, Claims, Issuer, Refusal};
 
 use super::backup::RecoveryPeriod;
-use super::copy_guard::Circumstances;
+use super::copy_guard::RedemptionContext;
 use super::files::MeshFiles;
 use super::invitation_store::InvitationStore;
 use super::invitations::{Enrollee, Invitations};
@@ -263,12 +263,12 @@ impl CertificateIssuer {
             // offline.
             None if applicant.key == id => self.renewal_claims(id, None)?,
             None => {
-                let circumstances = Circumstances::decode(request.payload());
+                let context = RedemptionContext::decode(request.payload());
                 let name = self.invitations().current().decisions.name_for(id).unwrap_or(&name).to_owned();
-                let redeemed = self.redeem(applicant.key, id, name.clone(), circumstances).await;
+                let redeemed = self.redeem(applicant.key, id, name.clone(), context).await;
                 let at = self.shared.clock.unix();
                 let address = applicant.from.ip().to_canonical();
-                let can_be_renamed = Circumstances::follows_name(request.payload());
+                let can_be_renamed = RedemptionContext::follows_name(request.payload());
                 let board = WaitingBoard { id, name, address, at, is_name_taken: false, can_be_renamed };
                 note_request(&mut self.shared.waiting.lock(), board, redeemed.as_ref().err());
                 redeemed?
@@ -394,7 +394,7 @@ impl CertificateIssuer {
         ticket: NodeId,
         node: NodeId,
         name: String,
-        circumstances: Option<Circumstances>,
+        context: Option<RedemptionContext>,
     ) -> Result<Claims, Refused> {
         let issuer = self.clone();
         let now = self.shared.clock.unix();
@@ -405,8 +405,7 @@ impl CertificateIssuer {
         let redeemed = spawn_blocking(move || {
             issuer.invitations().change(|all| {
                 let namesakes = knows_members.then(|| issuer.owners_of(all, &name));
-                let enrollee =
-                    Enrollee { node, name, revoked_until, is_revoked, claims, circumstances, namesakes };
+                let enrollee = Enrollee { node, name, revoked_until, is_revoked, claims, context, namesakes };
                 all.redeem(now, &ticket, enrollee)
             })
         });
@@ -622,7 +621,7 @@ mod tests {
             revoked_until: None,
             is_revoked: false,
             claims: None,
-            circumstances: None,
+            context: None,
         };
         let admitted_claims = issuer
             .invitations()

@@ -234,7 +234,7 @@ impl<T: Transport> CertificateGossip<T> {
     fn take_save_delay(&self) -> Option<Duration> {
         let own = self.transport.local().id;
         let mut table = self.store.shared.table.write();
-        Some(table.take_urgency()?.save_delay(table.is_site(&own)))
+        Some(table.take_gossip_urgency()?.save_delay(table.is_site(&own)))
     }
 
     fn enforce(&self) {

@@ -90,7 +90,7 @@ pub(crate) struct Table {
     listed: BTreeSet<NodeId>,
     rejected: RejectionCache,
     changes: Changes,
-    /// The most urgent change since the last call of `take_urgency`.
+    /// The most urgent change since the last call of `take_gossip_urgency`.
     urgency: Option<Urgency>,
     /// The notices since the last call of `take_additions`, or `None` before the first call and after an urgent change.
     additions: Option<Vec<Notice>>,
@@ -342,7 +342,7 @@ impl Table {
         self.changes
     }
 
-    pub(crate) const fn take_urgency(&mut self) -> Option<Urgency> {
+    pub(crate) const fn take_gossip_urgency(&mut self) -> Option<Urgency> {
         self.urgency.take()
     }
 

@@ -88,7 +88,7 @@ fn only_a_change_that_takes_no_right_away_is_saved_late() {
         (vec![revoked(&authority, 5, 2), with_role(1, 3, "scope.shop")], Urgency::Urgent),
     ] {
         notices.iter().for_each(|notice| assert_eq!(table.accept(NOW, notice), Ok(true)));
-        assert_eq!([table.take_urgency(), table.take_urgency()], [Some(urgency), None]);
+        assert_eq!([table.take_gossip_urgency(), table.take_gossip_urgency()], [Some(urgency), None]);
         assert_eq!(table.take_additions(), Some(notices).filter(|_| urgency < Urgency::Urgent));
     }
 }

@@ -258,7 +258,7 @@ fn open(
         core.durable.expect_forgotten_clients();
     }
     if restoration.as_ref().is_some_and(|it| it.is_recent() || !it.has_resumed()) {
-        core.scope.iter().for_each(|scope| scope.file.forget_uncompared());
+        core.scope.iter().for_each(|scope| scope.file.clear_uncompared_topics());
     }
     let groups = Groups::new(
         &core,

@@ -157,7 +157,7 @@ impl ScopeFile {
     }
 
     /// Keeps the values of a restored node from overruling those that it has published since its backup.
-    pub(crate) fn forget_uncompared(&self) {
+    pub(crate) fn clear_uncompared_topics(&self) {
         self.current.lock().uncompared.clear();
     }
 
