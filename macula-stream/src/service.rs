@@ -108,6 +108,8 @@ pub(crate) struct Shared {
     pub(crate) has_claims: Notify,
     /// The time that remains of [`Durable::expect_forgotten_clients`].
     pub(crate) collection_secs: AtomicU64,
+    /// Whether this run has collected messages for a replaced board's clients.
+    pub(crate) has_collected: AtomicBool,
     /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
     pub(crate) assignment_awaited_since: OnceLock<Instant>,
     /// The time until which the proxy [takes no messages](Durable::pause_proxy) from other nodes.
@@ -178,6 +180,7 @@ impl<T: Transport> Durable<T> {
             needs_forwarder: Notify::new(),
             has_claims: Notify::new(),
             collection_secs: AtomicU64::new(0),
+            has_collected: AtomicBool::new(false),
             assignment_awaited_since: OnceLock::new(),
             proxy_paused_until: Mutex::default(),
             replacement_of: OnceLock::new(),

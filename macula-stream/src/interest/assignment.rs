@@ -3,7 +3,7 @@
 //! An operator, or the subscription's own node, names the successor in an ASSIGN directive. The successor then moves the
 //! subscription as an operator would, once it has one of the same name.
 
-use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use macula_proto::wire::{DurableAction, DurableOrder};
 use macula_proto::{Access, Action, Name, NodeId, Realm};
@@ -14,8 +14,8 @@ use super::table::Table;
 use crate::DurableError;
 use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::service::Shared;
-use crate::store::{Destination, Ledger, Reader, node_key};
-use crate::unclaimed::COLLECTION_SECS;
+use crate::store::{Ledger, Reader, node_key};
+use crate::unclaimed::{COLLECTION_SECS, collected_patterns};
 
 /// A subscription that is assigned to this node, and has not moved yet.
 pub(super) struct Assignment {
@@ -133,6 +133,8 @@ impl Shared {
         {
             self.collection_secs.store(COLLECTION_SECS, Release);
             announcement = self.start_collecting(scope.realm());
+            let is_collecting = !collected_patterns(&self.store.ledger(), scope.realm()).is_empty();
+            self.has_collected.fetch_or(is_collecting, Relaxed);
         }
         assigned.retain(|it| !it.is_adopted && self.find_local(&it.realm, &it.name).is_some());
         // A move that is not possible yet, such as that of a running gateway's backlog, is tried again later.
@@ -167,7 +169,8 @@ impl Shared {
                     && directive.owner_version >= assignment.owner_version
             })
         };
-        let pending = |destination: &Destination| {
+        let has_collected = self.has_collected.load(Relaxed);
+        let pending = |reader @ Reader { destination, .. }: &Reader| {
             let owner = destination.remote_owner().filter(|owner| *owner != self.me)?;
             let assignment = directives.assignment(owner, destination.subscription, destination, self.me)?;
             let realm = Realm::from_wire(&destination.realm).ok()?;
@@ -177,8 +180,10 @@ impl Shared {
             let has_moved =
                 directives.verdict(owner, destination.subscription, destination).moved_to.is_some();
             let name = destination.definition.name.parse().ok()?;
-            (!has_moved).then_some(Assignment { realm, owner, name, is_adopted })
+            // An adopted backlog starts one collection, since the adoption may precede the assignment.
+            let is_done = has_moved || is_adopted && (has_collected || reader.is_expired());
+            (!is_done).then_some(Assignment { realm, owner, name, is_adopted })
         };
-        self.store.ledger().readers().filter_map(|(_, reader)| pending(&reader.destination)).collect()
+        self.store.ledger().readers().filter_map(|(_, reader)| pending(reader)).collect()
     }
 }
