@@ -94,6 +94,10 @@ fn twenty_clones_catch_up_with_a_change_and_a_new_board_takes_over_its_site() {
     succeeds(&user, "apply --batch 8");
     wait_for_settings(&user, &[("current", 15), ("pending", 5)]);
     boards.extend(names[15..].iter().map(|name| board(&user, name, name)));
+    // The first board that returns forms a stage of its own, and each stage restarts its boards.
+    user.wait_for(&["sites", "--cached"], "the first stage", |sites| {
+        sites.as_array().unwrap().iter().filter(|site| site["settings"] == "current").count() > 15
+    });
     wait_for_settings(&user, &[("current", 20)]);
     for name in &names {
         assert!(sensor(&user, name, "old").is_none());
