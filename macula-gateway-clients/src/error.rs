@@ -178,7 +178,6 @@ pub enum SignInError {
 /// Why the credential that a client signed in with is no longer accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Revocation {
-    UserAdded,
     UserRemoved,
     PasswordChanged,
     AnonymousDisabled,
@@ -189,7 +188,6 @@ pub enum Revocation {
 impl Revocation {
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::UserAdded => "the client's user name now has a password, so it has to sign in again",
             Self::UserRemoved => "the user was removed",
             Self::PasswordChanged => "the user's password was changed",
             Self::AnonymousDisabled => "anonymous access was switched off",

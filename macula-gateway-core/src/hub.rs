@@ -393,7 +393,7 @@ impl Hub {
                 self.revoke(&client, self.why_rejected(&client));
             } else if client.ignored_name.get().is_some_and(|name| self.users.get(name).is_some()) {
                 // Sessions belong to users. The client would miss the messages in its own until its next connection.
-                self.revoke(&client, Revocation::UserAdded);
+                self.revoke(&client, Revocation::PasswordChanged);
             } else if client
                 .required_chain
                 .as_deref()
