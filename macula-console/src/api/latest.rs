@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use super::legacy::History;
 use super::{ErrorInfo, JobReceipt, Payload};
 
