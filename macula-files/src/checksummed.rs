@@ -3,8 +3,7 @@
 //! The caller serializes the document. A dependency on a JSON crate would reach every layer, and its trait implementations
 //! would break type inference in their users.
 
-use std::fmt::Write as _;
-
+use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
 const START: &[u8] = br#"{"sha256":""#;
@@ -31,11 +30,7 @@ pub fn verify(file: &[u8]) -> Result<Option<&[u8]>, String> {
 }
 
 fn checksum(document: &[u8]) -> String {
-    let mut hex = String::with_capacity(CHECKSUM_CHARS);
-    for byte in Sha256::digest(document) {
-        let _ = write!(hex, "{byte:02x}");
-    }
-    hex
+    HEXLOWER.encode(&Sha256::digest(document))
 }
 
 #[cfg(test)]
