@@ -1,15 +1,13 @@
-//! The policy checks for a subscription, and for each of its messages when it is stored and when it is read.
+//! The policy checks for a subscription, and for each message that is stored for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula_proto::wire::DurableAction;
 use macula_proto::{Access, Action, Forbidden, Gate, Name, NodeId, Object, Realm};
-use macula_pubsub::Pattern;
 
-use crate::interest::registry::added_patterns;
 use crate::names::CAPTURE_PREFIX;
-use crate::service::Shared;
-use crate::store::{Destination, ReaderId};
+use crate::store::Destination;
 
 /// The party whose rights a subscription needs.
 #[derive(Clone, Copy)]
@@ -28,23 +26,6 @@ pub(crate) enum Scope<'a> {
     All,
     Any,
     Topic(&'a Name),
-}
-
-/// The topics that a reader's subscriber may read, cached until the policy or a subscription changes.
-#[derive(Default)]
-pub(crate) struct ReadRights {
-    generations: Option<(u64, u64)>,
-    /// The reason why the subscription is parked, if it is.
-    forbidden: Option<Forbidden>,
-    /// `None` if every topic is allowed.
-    restriction: Option<Restriction>,
-}
-
-struct Restriction {
-    destination: Destination,
-    realm: Realm,
-    /// The current and former patterns that are allowed as a whole.
-    allowed: Vec<Pattern>,
 }
 
 impl Subscriber<'_> {
@@ -92,49 +73,6 @@ impl Subscriber<'_> {
 
     const fn access<'a>(&'a self, action: Action<'a>) -> Access<'a> {
         Access { peer: self.node, realm: self.realm, action }
-    }
-}
-
-impl ReadRights {
-    /// Evaluates the policy again if that is necessary. Fails if it forbids the whole subscription.
-    pub(crate) fn refresh(&mut self, shared: &Shared, reader: ReaderId) -> Result<(), Forbidden> {
-        let generations = Some((shared.gate.generation(), shared.matcher.rebuilds()));
-        if std::mem::replace(&mut self.generations, generations) != generations || !shared.gate.is_counting()
-        {
-            let destination = shared.store.ledger().reader(reader).map(|reader| reader.destination.clone());
-            // A proxy's sessions and the members of a group are checked when they get a message.
-            let destination = destination.filter(|it| !(it.is_local() && it.definition.is_proxy()));
-            self.forbidden =
-                destination.as_ref().and_then(|it| shared.authorizer.check_subscription(it).err());
-            self.restriction = destination.and_then(|destination| Restriction::of(shared, destination));
-        }
-        self.forbidden.clone().map_or(Ok(()), Err)
-    }
-
-    pub(crate) const fn is_restricted(&self) -> bool {
-        self.restriction.is_some()
-    }
-
-    /// Returns whether a stored message on `topic` may be read.
-    pub(crate) fn allows(&self, shared: &Shared, topic: &Name) -> bool {
-        self.restriction.as_ref().is_none_or(|Restriction { destination, realm, allowed }| {
-            shared.authorizer.subscriber(destination, realm).may_read(topic.as_str(), Scope::All).is_ok()
-                || allowed.iter().any(|pattern| pattern.matches(topic))
-        })
-    }
-}
-
-impl Restriction {
-    fn of(shared: &Shared, destination: Destination) -> Option<Self> {
-        let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
-        let subscriber = shared.authorizer.subscriber(&destination, &realm);
-        let is_allowed = |pattern: &str| subscriber.may_read(pattern, Scope::All).is_ok();
-        if is_allowed("#") {
-            return None;
-        }
-        let patterns = destination.definition.patterns.iter().chain(&destination.former_patterns);
-        let allowed = patterns.filter(|it| is_allowed(it)).filter_map(|it| it.parse().ok()).collect();
-        Some(Self { destination, realm, allowed })
     }
 }
 
@@ -216,4 +154,13 @@ impl Authorizer {
             }),
         }
     }
+}
+
+/// Returns the patterns of `wanted` that the existing subscription lacks.
+pub(crate) fn added_patterns<'a>(
+    wanted: &'a Destination,
+    existing: Option<&'a Destination>,
+) -> impl Iterator<Item = &'a String> {
+    let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
+    wanted.definition.patterns.iter().filter(move |pattern| !kept.contains(pattern))
 }

@@ -20,15 +20,57 @@ mod route;
 mod send;
 mod transit;
 
-use macula_proto::ProtoError;
-use macula_transport::{StreamError, TransportError};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-pub(crate) use self::barrier::MarkTimeouts;
+use macula_proto::{NodeId, ProtoError};
+use macula_transport::{StreamError, TransportError};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+pub(crate) use self::attach::Attacher;
+use self::barrier::Barriers;
 #[cfg(feature = "testing")]
 pub(crate) use self::batch::Batch;
 pub(crate) use self::receive::receive;
 pub(crate) use self::send::run;
 use crate::DurableError;
+use crate::context::DeliveryContext;
+use crate::interest::{Registry, Replacement};
+use crate::store::ReaderId;
+use crate::unclaimed::UnclaimedQueues;
+
+/// The state that all streams of a node share, in both directions.
+pub(crate) struct Forwarding {
+    context: Arc<DeliveryContext>,
+    registry: Arc<Registry>,
+    replacement: Arc<Replacement>,
+    unclaimed: Arc<UnclaimedQueues>,
+    pub(crate) barriers: Barriers,
+    /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
+    /// invited again once it does.
+    refused_batches: Mutex<BTreeMap<(ReaderId, NodeId), usize>>,
+    /// Wakes the forwarders of unreachable nodes when any peer connects.
+    pub(crate) peer_connected: Notify,
+}
+
+impl Forwarding {
+    pub(crate) fn new(
+        registry: Arc<Registry>,
+        replacement: Arc<Replacement>,
+        unclaimed: Arc<UnclaimedQueues>,
+    ) -> Self {
+        Self {
+            context: registry.context.clone(),
+            barriers: Barriers::new(registry.context.clone()),
+            registry,
+            replacement,
+            unclaimed,
+            refused_batches: Mutex::default(),
+            peer_connected: Notify::new(),
+        }
+    }
+}
 
 /// The reason why a stream was aborted.
 #[derive(Debug, thiserror::Error)]

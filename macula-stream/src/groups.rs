@@ -20,9 +20,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use crate::context::DeliveryContext;
 use crate::drop_reason::DropReason;
 use crate::names::backlog_name;
-use crate::service::Shared;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Refusal};
 use crate::{Delivery, DurableError, DurableSubscription, OutboxPosition, Outgoing, expiry};
 
@@ -65,8 +65,9 @@ pub struct GroupMessage {
     pub turn: Turn,
 }
 
-/// An index of the readers that hold the backlogs of groups.
+/// The backlogs of groups.
 pub(crate) struct GroupBacklogs {
+    context: Arc<DeliveryContext>,
     /// Must be locked after the ledger. May list readers that an operator has deleted.
     readers: Mutex<BTreeMap<(Realm, Group), ReaderId>>,
     added: Notify,
@@ -74,7 +75,7 @@ pub(crate) struct GroupBacklogs {
 
 /// Delivers the backlog of one group.
 struct Redelivery {
-    shared: Arc<Shared>,
+    context: Arc<DeliveryContext>,
     reader: ReaderId,
     realm: Realm,
     group: Group,
@@ -89,15 +90,15 @@ struct Fetched {
 }
 
 impl GroupBacklogs {
-    pub(crate) fn load(ledger: &Ledger) -> Self {
+    pub(crate) fn load(context: Arc<DeliveryContext>) -> Self {
         let mut readers = BTreeMap::new();
-        for (id, reader) in ledger.readers() {
+        for (id, reader) in context.store.ledger().readers() {
             let Destination { realm, group, .. } = &reader.destination;
             if let (Ok(realm), Ok(group)) = (Realm::from_wire(realm), group.parse::<Group>()) {
                 readers.insert((realm, group), id);
             }
         }
-        Self { readers: Mutex::new(readers), added: Notify::new() }
+        Self { context, readers: Mutex::new(readers), added: Notify::new() }
     }
 
     fn find<'a>(&self, ledger: &'a Ledger, realm: &Realm, group: &Group) -> Option<(ReaderId, &'a Reader)> {
@@ -122,7 +123,7 @@ fn is_for_group(reader: &Reader) -> bool {
     !reader.destination.group.is_empty()
 }
 
-impl Shared {
+impl DeliveryContext {
     /// Returns the groups that match `topic`, each with a proxy whose announcement has not expired, preferably a remote
     /// one. With a `gate`, only authorised proxies count.
     pub(crate) fn persistent_groups(
@@ -159,18 +160,16 @@ impl Shared {
         }
         groups
     }
+}
 
+impl GroupBacklogs {
     /// Returns the backlogs of the matching groups, and fails if one is full. Checking this before a message is sent keeps
     /// the other subscribers from getting it again with each of the publisher's retries.
-    pub(crate) fn check_group_backlogs(
-        &self,
-        realm: &Realm,
-        topic: &Name,
-    ) -> Result<Vec<ReaderId>, DurableError> {
+    pub(crate) fn check(&self, realm: &Realm, topic: &Name) -> Result<Vec<ReaderId>, DurableError> {
         let mut backlogs = Vec::new();
-        for group in self.persistent_groups(realm, topic, Some(&*self.gate)).keys() {
-            let ledger = self.store.ledger();
-            if let Some((id, _)) = self.group_backlogs.find(&ledger, realm, group) {
+        for group in self.context.persistent_groups(realm, topic, Some(&*self.context.gate)).keys() {
+            let ledger = self.context.store.ledger();
+            if let Some((id, _)) = self.find(&ledger, realm, group) {
                 self.check_room(&ledger, id)?;
                 backlogs.push(id);
             }
@@ -183,45 +182,45 @@ impl Shared {
         let Some(refusal) = ledger.refusal(reader).filter(|it| *it != Refusal::Displaced) else {
             return Ok(());
         };
-        self.metrics.refused.inc();
-        Err(self.describe(ledger, refusal, reader))
+        self.context.metrics.refused.inc();
+        Err(self.context.describe(ledger, refusal, reader))
     }
 
     /// Adds a message to the backlogs of `groups`. Returns the index of its entry, or `None` if there are no groups.
-    pub(crate) fn append_for_groups(
+    pub(crate) fn append(
         &self,
         message: Outgoing<'_>,
         time: Option<PublicationTime>,
         groups: &[Group],
     ) -> Result<Option<u64>, DurableError> {
         let encoded = bytes::Bytes::from(message.encode(time, 0));
-        let mut ledger = self.store.ledger();
-        if self.store.is_closed() {
+        let mut ledger = self.context.store.ledger();
+        if self.context.store.is_closed() {
             return Err(DurableError::Closed);
         }
         let mut readers = BTreeSet::new();
         for group in groups {
-            let id = self.group_backlog(&mut ledger, message.realm, group);
+            let id = self.find_or_create(&mut ledger, message.realm, group);
             self.check_room(&ledger, id)?;
             readers.insert(id);
         }
         if let Some(cause) = ledger.disk_refusal(encoded.len()) {
             return Err(DurableError::Storage(cause));
         }
-        let now = self.message_clock.stamp(&mut ledger);
+        let now = self.context.message_clock.stamp(&mut ledger);
         let entry = ledger.publish(&Vec::from_iter(readers), encoded, None, now);
         for tag in entry.iter().flat_map(|entry| &entry.tags) {
-            self.store.wake_reader(tag.reader);
+            self.context.store.wake_reader(tag.reader);
         }
         drop(ledger);
-        self.store.wake_writer();
-        self.metrics.stored.inc_by(u64::from(entry.is_some()));
+        self.context.store.wake_writer();
+        self.context.metrics.stored.inc_by(u64::from(entry.is_some()));
         Ok(entry.map(|entry| entry.index))
     }
 
     /// Returns the backlog of a group, and creates it if necessary.
-    pub(crate) fn group_backlog(&self, ledger: &mut Ledger, realm: &Realm, group: &Group) -> ReaderId {
-        if let Some((id, _)) = self.group_backlogs.find(ledger, realm, group) {
+    pub(crate) fn find_or_create(&self, ledger: &mut Ledger, realm: &Realm, group: &Group) -> ReaderId {
+        if let Some((id, _)) = self.find(ledger, realm, group) {
             return id;
         }
         let definition = wire::DurableDefinition {
@@ -238,13 +237,13 @@ impl Shared {
             group: group.to_string(),
             ..Destination::default()
         });
-        self.group_backlogs.readers.lock().insert((realm.clone(), group.clone()), id);
-        self.group_backlogs.added.notify_one();
+        self.readers.lock().insert((realm.clone(), group.clone()), id);
+        self.added.notify_one();
         id
     }
 
     /// Runs one task per backlog, so that an unreachable group does not delay the others. Never returns.
-    pub(crate) async fn redeliver<D, F>(self: &Arc<Self>, deliver: D)
+    pub(crate) async fn redeliver<D, F>(&self, deliver: D)
     where
         D: Fn(GroupMessage) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = bool> + Send + 'static,
@@ -252,11 +251,16 @@ impl Shared {
         let mut tasks = JoinSet::new();
         let mut running = BTreeSet::new();
         loop {
-            let backlogs = self.group_backlogs.list(&self.store.ledger());
+            let backlogs = self.list(&self.context.store.ledger());
             for ((realm, group), reader) in backlogs {
                 if running.insert(reader) {
-                    let redelivery =
-                        Redelivery { shared: self.clone(), reader, realm, group, window: VecDeque::new() };
+                    let redelivery = Redelivery {
+                        context: self.context.clone(),
+                        reader,
+                        realm,
+                        group,
+                        window: VecDeque::new(),
+                    };
                     let deliver = deliver.clone();
                     tasks.spawn(boxed(async move {
                         if let Err(error) = redelivery.run(deliver).await {
@@ -268,7 +272,7 @@ impl Shared {
                 }
             }
             tokio::select! {
-                () = self.group_backlogs.added.notified() => {}
+                () = self.added.notified() => {}
                 Some(ended) = tasks.join_next() => match ended {
                     Ok(reader) => _ = running.remove(&reader),
                     // Let the caller's supervisor restart all tasks.
@@ -313,7 +317,7 @@ impl Redelivery {
             let may_be_forgotten = last_absence.is_some_and(|at| last_needed < at + UNUSED_TIMEOUT);
             if let Some(proxy) = self.announcer() {
                 last_needed = Instant::now();
-                if proxy != self.shared.me && !self.shared.liveness.is_present(&proxy) {
+                if proxy != self.context.me && !self.context.liveness.is_present(&proxy) {
                     last_absence = Some(last_needed);
                 }
             } else if last_needed.elapsed()
@@ -329,7 +333,7 @@ impl Redelivery {
             let retry_at = Instant::now() + RETRY_DELAY;
             self.fill(&mut subscription, retry_at).await?;
             sleep_until(retry_at).await;
-            if self.shared.store.ledger().reader(self.reader).is_none() {
+            if self.context.store.ledger().reader(self.reader).is_none() {
                 return Ok(());
             }
         }
@@ -338,7 +342,7 @@ impl Redelivery {
     fn attach(&self) -> Option<DurableSubscription> {
         let options = SubscribeOptions::default().durable(backlog_name(&self.group)?.as_str()).ok()?;
         Some(DurableSubscription::attach(
-            self.shared.clone(),
+            self.context.clone(),
             self.reader,
             &self.realm,
             "#".parse().ok()?,
@@ -396,7 +400,7 @@ impl Redelivery {
         };
         expiry::reduce(&mut payload.headers, &|| at.elapsed());
         // An id lets a node recognize a message whose acknowledgement was lost.
-        if let Some(position) = OutboxPosition::of(message, &self.shared.me) {
+        if let Some(position) = OutboxPosition::of(message, &self.context.me) {
             payload = payload.or_id(&message_id(position.run, position.sequence));
         }
         GroupMessage {
@@ -414,19 +418,19 @@ impl Redelivery {
     /// started may lack the proxies' certificates.
     fn announcer(&self) -> Option<NodeId> {
         self.window.iter().find_map(|Fetched { message, .. }| {
-            self.shared.persistent_groups(&self.realm, &message.topic, None).remove(&self.group)
+            self.context.persistent_groups(&self.realm, &message.topic, None).remove(&self.group)
         })
     }
 
     /// Removes the backlog if it meets `condition`, and returns whether it is gone.
     fn remove_if(&self, condition: impl FnOnce(&Reader) -> bool) -> bool {
-        let mut ledger = self.shared.store.ledger();
+        let mut ledger = self.context.store.ledger();
         let Some(reader) = ledger.reader(self.reader) else { return true };
         if !condition(reader) {
             return false;
         }
         ledger.remove_reader(self.reader, DropReason::Expired);
-        self.shared.store.wake_writer();
+        self.context.store.wake_writer();
         true
     }
 }

@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
-use macula_proto::{NodeId, Realm, UnixMillis};
+use macula_proto::{NodeId, Realm, UnixMillis, report};
 
 use crate::DropReason;
 use crate::backlog::{Backlog, Loss, Parked};
-use crate::interest::{Table, find_subscription};
-use crate::service::Shared;
+use crate::context::DeliveryContext;
+use crate::interest::{Registry, Table, find_subscription};
 use crate::store::{Destination, Ledger, Reader, ReaderId, StoredLoss};
 
-impl Shared {
+impl Registry {
     /// Returns all backlogs, sorted by realm, name and node.
     pub(crate) fn backlogs(&self) -> Vec<Backlog> {
         let table = self.table.lock();
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         let listed =
             ledger.readers().filter(|(_, it)| it.destination.claims.is_none() || it.owed_messages() > 0);
         let mut backlogs: Vec<Backlog> =
@@ -28,7 +28,7 @@ impl Shared {
     /// Returns the backlog of one local subscription.
     pub(crate) fn local_backlog(&self, realm: &Realm, name: &str) -> Option<Backlog> {
         let table = self.table.lock();
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         let id = find_subscription(&ledger, realm, name)?;
         Some(self.backlog(&table, &ledger, id, ledger.reader(id)?))
     }
@@ -36,8 +36,9 @@ impl Shared {
     fn backlog(&self, table: &Table, ledger: &Ledger, id: ReaderId, reader: &Reader) -> Backlog {
         let Reader { destination, progress, .. } = reader;
         let definition = &destination.definition;
-        let age = Duration::from_millis(self.clock.unix().0.saturating_sub(progress.oldest_stored_at));
-        let owner = destination.remote_owner().unwrap_or(self.me);
+        let age =
+            Duration::from_millis(self.context.clock.unix().0.saturating_sub(progress.oldest_stored_at));
+        let owner = destination.remote_owner().unwrap_or(self.context.me);
         Backlog {
             name: definition.name.clone(),
             realm: Realm::from_wire(&destination.realm).unwrap_or_default(),
@@ -63,7 +64,7 @@ impl Shared {
             age: Some(age).filter(|_| reader.queued_messages() > 0),
             dropped: progress.dropped,
             is_full: !destination.is_closed && ledger.refusal(reader).is_some(),
-            is_active: self.is_active(id, reader),
+            is_active: self.context.is_active(id, reader),
             idle: Duration::from_secs(progress.idle_secs),
             expiry: Duration::from_secs(destination.expiry_secs),
         }
@@ -76,16 +77,11 @@ impl Shared {
         if destination.is_closed && destination.successor.is_none() {
             return Some(if destination.is_stopped { Parked::Stopped } else { Parked::Unknown });
         }
-        self.authorizer.check_subscription(destination).err().map(|_| Parked::Forbidden)
+        self.context.authorizer.check_subscription(destination).err().map(|_| Parked::Forbidden)
     }
+}
 
-    pub(crate) fn is_active(&self, id: ReaderId, reader: &Reader) -> bool {
-        match reader.destination.target() {
-            Some((node, _)) => node == self.me || self.liveness.is_present(&node),
-            None => reader.destination.is_local() && self.store.signal(id).is_some(),
-        }
-    }
-
+impl DeliveryContext {
     pub(crate) fn losses(&self) -> Vec<Loss> {
         self.store.ledger().losses.iter().map(|stored| self.loss(stored)).collect()
     }
@@ -102,6 +98,20 @@ impl Shared {
             reason: DropReason::from_word(&stored.reason).unwrap_or(DropReason::Missed),
             messages: stored.messages,
             last_at: stored.last_at.map_or_else(|| self.clock.unix(), UnixMillis),
+        }
+    }
+
+    /// Logs a warning if an in-memory outbox still holds messages that will be lost on shutdown.
+    pub(crate) fn report_unforwarded(&self) {
+        let messages: u64 = self.store.ledger().readers().map(|(_, reader)| reader.queued_messages()).sum();
+        if self.is_volatile && messages > 0 {
+            report!(
+                self.events,
+                Warn,
+                "durable_lost",
+                "messages for durable subscriptions are lost, because this node has no data directory",
+                messages = messages,
+            );
         }
     }
 }

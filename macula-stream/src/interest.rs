@@ -19,19 +19,20 @@ mod gossip;
 mod matcher;
 mod namesakes;
 mod reconcile;
-pub(crate) mod registry;
+mod registry;
 mod replacement;
 mod table;
 
-pub(crate) use self::adoption::adoption_versions;
 #[cfg(feature = "testing")]
 pub(crate) use self::announcement::Amendment;
 pub(crate) use self::announcement::Announcement;
+pub(crate) use self::assignment::Assignments;
 pub(crate) use self::discard::Reach;
-pub(crate) use self::gossip::Gossip;
+pub(crate) use self::gossip::{Gossip, GossipSources};
 pub(crate) use self::matcher::{Matcher, Matches};
 pub(crate) use self::namesakes::Namesakes;
-pub(crate) use self::registry::find_subscription;
+pub(crate) use self::registry::{Registry, find_subscription};
+pub(crate) use self::replacement::Replacement;
 pub(crate) use self::table::Table;
 
 /// Maximum number of durable subscriptions on one node.

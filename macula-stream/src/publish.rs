@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime};
 use macula_pubsub::Group;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::boundary::Side;
-use crate::groups::message_id;
+use crate::context::DeliveryContext;
+use crate::groups::{GroupBacklogs, message_id};
 use crate::interest::Matches;
 use crate::routing::{MessageKind, Routing};
-use crate::series::SERIES_BYTES;
-use crate::service::Shared;
+use crate::series::{SERIES_BYTES, SeriesTracker};
 use crate::store::{Entry, IdHash, Ledger, PROMPT, Reader, ReaderId, Refusal, hash_id};
+use crate::unrouted::Unrouted;
 use crate::{DurableError, Exemption, Outgoing, SeriesLink, position, unrouted};
 
 /// How long a publish that is not local first waits for a subscribing node before falling back to syncing the outbox.
@@ -27,7 +30,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(250);
 /// A message that [`Durable::record`](crate::Durable::record) has accepted.
 #[derive(Clone)]
 pub struct Recorded {
-    shared: Arc<Shared>,
+    context: Arc<DeliveryContext>,
     /// `None` if every subscription dropped the message.
     entry: Option<Arc<Entry>>,
     /// Whether a local subscription already had a message with this id, which may not be on disk yet.
@@ -86,15 +89,45 @@ struct Admission {
     is_repeated: bool,
 }
 
-impl Shared {
+/// Stores the messages that this node publishes.
+pub(crate) struct Recorder {
+    pub(crate) context: Arc<DeliveryContext>,
+    pub(crate) unrouted: Arc<Unrouted>,
+    pub(crate) group_backlogs: GroupBacklogs,
+    /// Index of the last message that this node has queued for its own proxy. Changed while the ledger is locked.
+    last_for_own_proxy: AtomicU64,
+    /// Locked after the ledger.
+    series: Mutex<SeriesTracker>,
+    is_proxy_restored: AtomicBool,
+}
+
+impl Recorder {
+    pub(crate) fn load(context: Arc<DeliveryContext>, unrouted: Arc<Unrouted>) -> Self {
+        let synced_index = context.store.ledger().synced_index();
+        Self {
+            group_backlogs: GroupBacklogs::load(context.clone()),
+            context,
+            unrouted,
+            last_for_own_proxy: AtomicU64::new(synced_index),
+            series: Mutex::default(),
+            is_proxy_restored: AtomicBool::new(false),
+        }
+    }
+
+    /// See [`Durable::set_proxy_restored`](crate::Durable::set_proxy_restored).
+    pub(crate) fn set_proxy_restored(&self) {
+        self.is_proxy_restored.store(true, Release);
+        self.update_proxy_liveness();
+    }
+
     pub(crate) fn record(
-        self: &Arc<Self>,
+        &self,
         message: Outgoing<'_>,
         time: Option<PublicationTime>,
         is_local_first: bool,
     ) -> Result<Option<Recorded>, DurableError> {
         let group_backlogs = match message.is_acknowledged {
-            true => self.check_group_backlogs(message.realm, message.topic)?,
+            true => self.group_backlogs.check(message.realm, message.topic)?,
             false => Vec::new(),
         };
         let recorded = self.append(message, time, is_local_first)?;
@@ -103,12 +136,12 @@ impl Shared {
         }
         Ok(Some(Recorded {
             group_backlogs,
-            ..recorded.unwrap_or_else(|| Recorded::without_entry(self.clone()))
+            ..recorded.unwrap_or_else(|| Recorded::without_entry(self.context.clone()))
         }))
     }
 
     fn append(
-        self: &Arc<Self>,
+        &self,
         message: Outgoing<'_>,
         time: Option<PublicationTime>,
         is_local_first: bool,
@@ -116,8 +149,8 @@ impl Shared {
         let (mut plan, encoded, mut ledger) = loop {
             let Some(plan) = self.plan(&message, is_local_first) else { return Ok(None) };
             let encoded = message.encode(time, plan.series_ids.len() * SERIES_BYTES);
-            let ledger = self.store.ledger();
-            if self.store.is_closed() {
+            let ledger = self.context.store.ledger();
+            if self.context.store.is_closed() {
                 return Err(DurableError::Closed);
             }
             // The message may have been matched before the subscriptions arrived.
@@ -136,7 +169,7 @@ impl Shared {
             ordinals.extend(displaced_proxies(&ledger, &plan.readers, encoded.len()));
         }
         let (entry, series) = self.store_entry(&mut ledger, &plan, encoded, id_hash);
-        let mut recorded = Recorded { is_repeated, dropped, ..Recorded::without_entry(self.clone()) };
+        let mut recorded = Recorded { is_repeated, dropped, ..Recorded::without_entry(self.context.clone()) };
         if let Some(entry) = &entry {
             self.announce_entry(&ledger, entry, message.is_acknowledged, &mut ordinals, &mut recorded);
         }
@@ -147,8 +180,8 @@ impl Shared {
         };
         let run = ledger.run();
         drop(ledger);
-        self.store.wake_writer();
-        self.metrics.stored.inc_by(u64::from(entry.is_some()));
+        self.context.store.wake_writer();
+        self.context.metrics.stored.inc_by(u64::from(entry.is_some()));
 
         let is_unrouted = plan.routing.is_unrouted();
         ordinals.extend(is_unrouted.then(|| (position::unknown_proxy(), 0)));
@@ -166,33 +199,35 @@ impl Shared {
     /// Matches a message with the subscriptions. Returns `None` if it needs no backlog.
     fn plan(&self, message: &Outgoing<'_>, is_local_first: bool) -> Option<Plan> {
         self.update_proxy_liveness();
-        let boundary = &self.matcher.boundary;
+        let boundary = &self.context.matcher.boundary;
         let unknown: Vec<Side> =
             Side::ALL.into_iter().filter(|it| self.unrouted.is_active_for(*it)).collect();
         let Matches { mut readers, optional, mut series_ids } =
-            self.matcher.readers(message, self.me, &*self.gate);
+            self.context.matcher.readers(message, self.context.me, &*self.context.gate);
         let mut routing = Routing::default();
         if !unknown.is_empty() {
             let may_leave = boundary.may_leave(message.realm, message.topic);
             let is_subscribed = |side| {
-                let mut owners = readers.iter().filter_map(|id| self.store.ledger().remote_owner(*id));
+                let mut owners =
+                    readers.iter().filter_map(|id| self.context.store.ledger().remote_owner(*id));
                 owners.any(|owner| boundary.side_of(&owner) == side)
             };
             let kind = MessageKind { is_acknowledged: message.is_acknowledged, may_leave };
-            routing =
-                Routing::of(kind, unknown, &is_subscribed, &|| unrouted::caught_up(&self.store.ledger()));
+            routing = Routing::of(kind, unknown, &is_subscribed, &|| {
+                unrouted::caught_up(&self.context.store.ledger())
+            });
         }
         let mut groups = Vec::new();
         if routing.is_unrouted() {
-            groups = self.groups_at(message, &|node| routing.defers(node, boundary.side_of(node)));
+            groups = self.context.groups_at(message, &|node| routing.defers(node, boundary.side_of(node)));
             series_ids.extend(series_ids.is_empty().then(|| SeriesLink::id_of(message.topic.as_str())));
         }
         let mut distant_groups = Vec::new();
         if is_local_first && boundary.0.is_some() && !routing.queues.contains(&Side::Mesh) {
-            distant_groups = self.groups_at(message, &|node| boundary.side_of(node) == Side::Mesh);
+            distant_groups = self.context.groups_at(message, &|node| boundary.side_of(node) == Side::Mesh);
         }
         if let Some(Exemption::Skipped(name)) = message.exemption.filter(|_| !readers.is_empty()) {
-            let ledger = self.store.ledger();
+            let ledger = self.context.store.ledger();
             readers.retain(|id| ledger.reader(*id).is_none_or(|reader| !is_local_named(reader, name)));
         }
         let is_needed = !readers.is_empty() || routing.is_unrouted() || !distant_groups.is_empty();
@@ -207,11 +242,11 @@ impl Shared {
     /// Replaces the deferred readers of a plan with its queues. Returns the ordinals that make the deferred proxies wait.
     fn add_queues(&self, ledger: &mut Ledger, plan: &mut Plan, message: &Outgoing<'_>) -> Vec<(NodeId, u64)> {
         let Plan { routing, readers, groups, distant_groups, .. } = plan;
-        let is_deferred = |node: &NodeId| routing.defers(node, self.matcher.boundary.side_of(node));
+        let is_deferred = |node: &NodeId| routing.defers(node, self.context.matcher.boundary.side_of(node));
         let ordinals = if routing.is_unrouted() { defer(ledger, readers, &is_deferred) } else { Vec::new() };
         readers.extend(routing.queues.iter().map(|side| unrouted::queue_of(ledger, message.realm, *side)));
         for group in distant_groups.drain(..) {
-            readers.push(self.group_backlog(ledger, message.realm, &group));
+            readers.push(self.group_backlogs.find_or_create(ledger, message.realm, &group));
             groups.push(group);
         }
         readers.sort_unstable();
@@ -246,15 +281,15 @@ impl Shared {
             && let Some((refusal, reader)) =
                 refusals.find(|(refusal, reader)| *refusal != Refusal::Displaced && !is_best_effort(reader))
         {
-            self.metrics.refused.inc();
-            return Err(self.describe(ledger, refusal, reader));
+            self.context.metrics.refused.inc();
+            return Err(self.context.describe(ledger, refusal, reader));
         }
         // Remote nodes do their own deduplication by message id.
         let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
             Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
                 let is_new = !ledger.is_duplicate(*id, id_hash);
-                self.metrics.duplicates.inc_by(u64::from(!is_new));
+                self.context.metrics.duplicates.inc_by(u64::from(!is_new));
                 is_new
             }
             _ => true,
@@ -270,7 +305,7 @@ impl Shared {
         mut encoded: Vec<u8>,
         id_hash: Option<IdHash>,
     ) -> (Option<Arc<Entry>>, Vec<u8>) {
-        let now = self.message_clock.stamp(ledger);
+        let now = self.context.message_clock.stamp(ledger);
         let mut tracker = self.series.lock();
         let series = tracker.list(&plan.series_ids, ledger.next_index());
         let start = encoded.len() - series.len();
@@ -304,18 +339,20 @@ impl Shared {
                         // Zero makes the proxy wait for the durable copy.
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
-                    if is_acknowledged && is_next && self.attached.reserve(&owner, tag.reader, reader, entry)
+                    if is_acknowledged
+                        && is_next
+                        && self.context.attached.reserve(&owner, tag.reader, reader, entry)
                     {
                         recorded.index = entry.index;
                     }
-                    self.wake_forwarder(tag.reader);
+                    self.context.wake_forwarder(tag.reader);
                 }
                 None if destination.definition.is_proxy() => {
                     let previous = self.last_for_own_proxy.swap(tag.offset.index, Relaxed);
-                    ordinals.insert(0, (self.me, previous + 1));
-                    self.store.wake_reader(tag.reader);
+                    ordinals.insert(0, (self.context.me, previous + 1));
+                    self.context.store.wake_reader(tag.reader);
                 }
-                None if !destination.group.is_empty() => _ = self.store.wake_reader(tag.reader),
+                None if !destination.group.is_empty() => _ = self.context.store.wake_reader(tag.reader),
                 None => recorded.local += usize::from(!unrouted::is_queue(reader)),
             }
         }
@@ -326,53 +363,23 @@ impl Shared {
 
     /// Stops storing messages for this node's proxy once it has restored its sessions. Waits for its backlog to
     /// drain, because a live message would overtake it.
-    pub(crate) fn update_proxy_liveness(&self) {
-        if self.matcher.is_proxy_live.load(Relaxed) || !self.is_proxy_restored.load(Acquire) {
+    fn update_proxy_liveness(&self) {
+        if self.context.matcher.is_proxy_live.load(Relaxed) || !self.is_proxy_restored.load(Acquire) {
             return;
         }
-        let has_backlog = self.store.ledger().readers().any(|(_, reader)| {
+        let has_backlog = self.context.store.ledger().readers().any(|(_, reader)| {
             reader.destination.is_local()
                 && reader.destination.definition.is_proxy()
                 && reader.queued_messages() > 0
         });
-        self.matcher.is_proxy_live.fetch_or(!has_backlog, Release);
-    }
-
-    /// Returns whether the proxy that owns `reader` is online, or `None` for any other subscription.
-    fn is_proxy_present(&self, reader: &Reader) -> Option<bool> {
-        let owner = reader.destination.remote_owner().filter(|_| reader.destination.definition.is_proxy())?;
-        Some(self.liveness.is_present(&owner))
-    }
-
-    pub(crate) fn wake_forwarder(&self, reader: ReaderId) {
-        if !self.store.wake_reader(reader) {
-            self.needs_forwarder.notify_one();
-        }
-    }
-
-    pub(crate) fn describe(&self, ledger: &Ledger, refusal: Refusal, reader: &Reader) -> DurableError {
-        let full = |reader: &Reader| DurableError::BacklogFull {
-            name: reader.destination.definition.name.clone(),
-            owner: reader.destination.remote_owner().unwrap_or(self.me),
-        };
-        match refusal {
-            Refusal::Backlog => full(reader),
-            Refusal::Log | Refusal::Displaced => {
-                let readers =
-                    ledger.readers().map(|(_, reader)| reader).filter(|reader| !reader.is_drained());
-                let largest =
-                    readers.max_by_key(|reader| (!ledger.drops_oldest(reader), reader.queued_bytes()));
-                largest.map_or(DurableError::OutboxFull, full)
-            }
-            Refusal::Disk(cause) => DurableError::Storage(cause),
-        }
+        self.context.matcher.is_proxy_live.fetch_or(!has_backlog, Release);
     }
 }
 
 impl Recorded {
-    const fn without_entry(shared: Arc<Shared>) -> Self {
+    const fn without_entry(context: Arc<DeliveryContext>) -> Self {
         Self {
-            shared,
+            context,
             entry: None,
             is_repeated: false,
             group_backlogs: Vec::new(),
@@ -389,13 +396,13 @@ impl Recorded {
 
     /// Returns whether messages are being recorded faster than the disk can write them.
     pub fn is_congested(&self) -> bool {
-        self.shared.store.ledger().is_congested()
+        self.context.store.ledger().is_congested()
     }
 
     /// Waits until the disk has caught up. Publishers that do not await [`stored`](Self::stored) should call
     /// this for backpressure, or their messages will eventually be dropped.
     pub async fn uncongested(&self) {
-        let _ = self.shared.store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await;
+        let _ = self.context.store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await;
     }
 
     /// Waits up to `within` for the message to be persisted, either by each subscribing node or in the local
@@ -410,7 +417,7 @@ impl Recorded {
         let placements = self.placements(within).await?;
         if self.follows_repeatable() {
             // A disk that fails must not make the publisher repeat a message that its subscribers have.
-            let _ = timeout(within.saturating_sub(begun.elapsed()), self.shared.store.sync()).await;
+            let _ = timeout(within.saturating_sub(begun.elapsed()), self.context.store.sync()).await;
         }
         Ok(placements)
     }
@@ -418,7 +425,7 @@ impl Recorded {
     /// Returns whether a power cut would repeat a group's earlier messages without this one.
     fn follows_repeatable(&self) -> bool {
         self.group_backlogs.iter().any(|id| {
-            let ledger = self.shared.store.ledger();
+            let ledger = self.context.store.ledger();
             let is_synced =
                 |entry: &Entry| entry.offset(*id).is_some() && ledger.synced_index() >= entry.index;
             ledger.may_repeat(*id) && !self.entry.as_deref().is_some_and(is_synced)
@@ -427,13 +434,13 @@ impl Recorded {
 
     async fn placements(&self, within: Duration) -> Result<BTreeMap<NodeId, Placement>, DurableError> {
         if self.is_repeated {
-            match timeout(within, self.shared.store.sync()).await {
+            match timeout(within, self.context.store.sync()).await {
                 Ok(synced) => synced?,
-                Err(_) => return Ok([(self.shared.me, Placement::Memory)].into()),
+                Err(_) => return Ok([(self.context.me, Placement::Memory)].into()),
             }
         }
         let Some(entry) = &self.entry else { return Ok(BTreeMap::new()) };
-        let Shared { store, is_volatile, metrics, .. } = &*self.shared;
+        let DeliveryContext { store, is_volatile, metrics, .. } = &*self.context;
         let begun = Instant::now();
         // An in-memory outbox provides no durability, so spend the whole timeout waiting for the nodes.
         let prompt = if *is_volatile { within } else { self.wait_max.min(within / 2) };
@@ -465,12 +472,12 @@ impl Recorded {
                 (true, _) => Placement::Destination,
                 (false, true) => Placement::Outbox,
                 // Without a disk, a proxy that is down must not stop this node's publishers.
-                (false, false) if *is_volatile && self.shared.is_proxy_present(reader) == Some(false) => {
+                (false, false) if *is_volatile && self.is_proxy_present(reader) == Some(false) => {
                     continue;
                 }
                 (false, false) => Placement::Memory,
             };
-            let owner = reader.destination.remote_owner().unwrap_or(self.shared.me);
+            let owner = reader.destination.remote_owner().unwrap_or(self.context.me);
             let worst = placements.entry(owner).or_insert(placement);
             *worst = placement.min(*worst);
         }
@@ -489,9 +496,15 @@ impl Recorded {
         })
     }
 
+    /// Returns whether the proxy that owns `reader` is online, or `None` for any other subscription.
+    fn is_proxy_present(&self, reader: &Reader) -> Option<bool> {
+        let owner = reader.destination.remote_owner().filter(|_| reader.destination.definition.is_proxy())?;
+        Some(self.context.liveness.is_present(&owner))
+    }
+
     /// Returns whether a remote node or this node's proxy is likely to acknowledge the message soon.
     fn is_prompt(&self, reader: &Reader) -> bool {
-        let Shared { liveness, clock, is_volatile, .. } = &*self.shared;
+        let DeliveryContext { liveness, clock, is_volatile, .. } = &*self.context;
         // A backlog also counts as old if the clock has stepped back since it was stored.
         let age = Duration::from_millis(clock.unix().0.abs_diff(reader.progress.oldest_stored_at));
         let owner = reader.destination.remote_owner();

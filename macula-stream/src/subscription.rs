@@ -14,10 +14,10 @@ use macula_pubsub::{DurableOptions, Message, Pattern, StoredMessage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::access::ReadRights;
+use crate::context::DeliveryContext;
 use crate::expiry;
 use crate::message::Content;
-use crate::service::Shared;
+use crate::read_rights::ReadRights;
 use crate::store::{Entry, Offset, Position, Reader, ReaderId, Store};
 use crate::timeline::Recipient;
 use crate::{DropReason, DurableError, position};
@@ -29,7 +29,7 @@ const READ_BYTES: usize = 256 * 1024;
 ///
 /// Dropping the consumer does not delete the subscription: messages are stored until the next consumer attaches.
 pub struct DurableSubscription {
-    shared: Arc<Shared>,
+    context: Arc<DeliveryContext>,
     name: Name,
     realm: Realm,
     pattern: Pattern,
@@ -103,13 +103,13 @@ struct Outstanding {
 
 impl DurableSubscription {
     pub(crate) fn attach(
-        shared: Arc<Shared>,
+        context: Arc<DeliveryContext>,
         reader: ReaderId,
         realm: &Realm,
         pattern: Pattern,
         options: DurableOptions,
     ) -> Self {
-        let store = shared.store.clone();
+        let store = context.store.clone();
         let signal = Arc::default();
         store.attach(reader, &signal);
         // Reset the idle time now, because a short-lived consumer may detach before the next maintenance tick.
@@ -122,7 +122,7 @@ impl DurableSubscription {
             last_stored_at: progress.oldest_stored_at,
         };
         Self {
-            shared,
+            context,
             name: options.name,
             is_ack_explicit: options.is_ack_explicit,
             reading: None,
@@ -163,14 +163,14 @@ impl DurableSubscription {
     }
 
     fn cursor(&self) -> Option<Offset> {
-        self.shared.store.ledger().reader(self.acknowledgements.reader).map(|reader| reader.progress.cursor)
+        self.context.store.ledger().reader(self.acknowledgements.reader).map(|reader| reader.progress.cursor)
     }
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Delivery, DurableError>> {
         loop {
             self.check_attached()?;
             if let Some(delivery) = self.next_ready() {
-                self.shared.store.ledger().set_delivered(self.acknowledgements.reader, self.ordinal);
+                self.context.store.ledger().set_delivered(self.acknowledgements.reader, self.ordinal);
                 return Poll::Ready(Ok(delivery));
             }
             if self.reading.is_none() {
@@ -201,25 +201,25 @@ impl DurableSubscription {
     /// # Errors
     /// [`DurableError::Storage`] or [`DurableError::Closed`].
     pub async fn commit(&self) -> Result<(), DurableError> {
-        self.shared.store.sync().await
+        self.context.store.sync().await
     }
 
     /// Releases the [pinned](crate::Durable::pin_sequence) sequence number, if there is one. The next
     /// [`commit`](Self::commit) persists this.
     pub fn unpin_sequence(&self) {
-        self.shared.store.ledger().unpin_ordinal(self.acknowledgements.reader);
+        self.context.store.ledger().unpin_ordinal(self.acknowledgements.reader);
     }
 
     /// Returns the number of messages in the subscription's backlog on this node, including unacknowledged ones.
     pub fn queued(&self) -> u64 {
-        self.shared.store.ledger().reader(self.acknowledgements.reader).map_or(0, Reader::queued_messages)
+        self.context.store.ledger().reader(self.acknowledgements.reader).map_or(0, Reader::queued_messages)
     }
 
     /// Returns the time since this node stored the latest message that the subscription has delivered. A clock that was
     /// set back counts like one that has advanced.
     pub fn age_of_latest(&self) -> Duration {
         let stored_at = self.acknowledgements.window.lock().last_stored_at;
-        Duration::from_millis(self.shared.clock.unix().0.abs_diff(stored_at))
+        Duration::from_millis(self.context.clock.unix().0.abs_diff(stored_at))
     }
 
     /// Returns the subscription's name.
@@ -248,7 +248,7 @@ impl DurableSubscription {
         if store.signal(*reader).is_none_or(|attached| !Arc::ptr_eq(&attached, signal)) {
             return Err(DurableError::TakenOver(self.name.to_string()));
         }
-        Ok(self.rights.refresh(&self.shared, *reader)?)
+        Ok(self.rights.refresh(&self.context, *reader)?)
     }
 
     fn next_ready(&mut self) -> Option<Delivery> {
@@ -277,25 +277,25 @@ impl DurableSubscription {
 
     /// Replaces a message with a gap if the policy has denied its topic since it was stored.
     fn check_rights(&self, mut message: Message) -> Delivery {
-        if self.rights.allows(&self.shared, &message.topic) {
+        if self.rights.allows(&self.context, &message.topic) {
             return Delivery::Message(message);
         }
         message.acknowledge();
-        self.shared.store.ledger().count_dropped(self.acknowledgements.reader, 1, DropReason::Forbidden);
+        self.context.store.ledger().count_dropped(self.acknowledgements.reader, 1, DropReason::Forbidden);
         Delivery::Gap(Gap { messages: 1 })
     }
 
     /// Returns the entry's message, if it has one.
     fn message(&self, entry: Arc<Entry>) -> Option<Message> {
         let mut content = Content::decode(&entry.message)?;
-        expiry::reduce(&mut content.payload.headers, &|| self.shared.message_clock.age(&entry));
+        expiry::reduce(&mut content.payload.headers, &|| self.context.message_clock.age(&entry));
         let (publisher, epoch) = match &entry.origin {
             Some(origin) => (NodeId::try_from(origin.publisher().as_ref()).ok()?, origin.run),
-            None => (self.shared.me, entry.run),
+            None => (self.context.me, entry.run),
         };
         let outbox_position = match &entry.origin {
-            Some(origin) => position::encode_received(origin, self.shared.me),
-            None => position::encode(entry.run, entry.index, &[(self.shared.me, entry.index)]),
+            Some(origin) => position::encode_received(origin, self.context.me),
+            None => position::encode(entry.run, entry.index, &[(self.context.me, entry.index)]),
         };
         let matching = self.more_patterns.iter().find(|pattern| pattern.matches(&content.topic));
         let stored = StoredMessage {
@@ -311,7 +311,7 @@ impl DurableSubscription {
             is_awaited: content.is_acknowledged,
         };
         let acknowledgements = self.acknowledgements.clone();
-        let time = content.time.unwrap_or_else(|| self.shared.message_clock.date(&entry, Recipient::Local));
+        let time = content.time.unwrap_or_else(|| self.context.message_clock.date(&entry, Recipient::Local));
         let mut message = stored.into_message(move |is_processed| match is_processed {
             true => acknowledgements.acknowledge(entry.index),
             false => acknowledgements.decline(entry),
@@ -377,7 +377,7 @@ impl Acknowledgements {
 
 impl Drop for DurableSubscription {
     fn drop(&mut self) {
-        self.shared.store.detach(self.acknowledgements.reader, &self.acknowledgements.signal);
+        self.context.store.detach(self.acknowledgements.reader, &self.acknowledgements.signal);
     }
 }
 

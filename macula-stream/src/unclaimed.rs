@@ -11,16 +11,20 @@
 //! that no client has used yet gets the messages, or a client that changes its identifier would repeat weeks of commands.
 
 use std::collections::HashSet;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use macula_proto::{Name, Realm, wire};
 use macula_pubsub::{Pattern, Trie};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::{Duration, sleep};
 
+use crate::context::DeliveryContext;
 use crate::interest::find_subscription;
 use crate::message::Content;
 use crate::names::{GATEWAY_SUBSCRIPTION, UNCLAIMED_PREFIX};
-use crate::service::Shared;
 use crate::store::{Claims, Destination, Entry, Ledger, Origin, Position, Reader, ReaderId};
 use crate::{DropReason, DurableError, OutboxPosition};
 
@@ -28,7 +32,7 @@ use crate::{DropReason, DurableError, OutboxPosition};
 const GRACE_SECS: u64 = 24 * 60 * 60;
 
 /// Time with peers for which a restored proxy also keeps the messages that match.
-pub(crate) const COLLECTION_SECS: u64 = 60 * 60;
+const COLLECTION_SECS: u64 = 60 * 60;
 
 /// Number of granted patterns beyond which a collecting queue records only those that have matched a message.
 const GRANTED_MAX: usize = 1_024;
@@ -107,17 +111,6 @@ pub(crate) fn has_spare_room(ledger: &Ledger, queue: ReaderId) -> bool {
     })
 }
 
-/// Counts the messages on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.
-pub(crate) fn count_uncollected(shared: &Shared, ledger: &mut Ledger, queue: ReaderId, topics: &[Name]) {
-    let Some(claims) = ledger.reader(queue).and_then(Reader::collection).filter(|_| !topics.is_empty())
-    else {
-        return;
-    };
-    let is_claimed = matcher(&shared.claimed_patterns(claims));
-    let lost = topics.iter().filter(|topic| !is_claimed(topic)).count();
-    ledger.count_dropped(queue, lost as u64, DropReason::Full);
-}
-
 impl Reader {
     /// Returns the claims of a queue that [collects](collect).
     fn collection(&self) -> Option<&Claims> {
@@ -131,11 +124,55 @@ impl Reader {
     }
 }
 
-impl Shared {
+/// Serves the claims on the queues of all local subscriptions.
+pub(crate) struct UnclaimedQueues {
+    context: Arc<DeliveryContext>,
+    has_claims: Notify,
+    /// The time with peers for which the proxy still keeps all its messages.
+    collection_secs: AtomicU64,
+    /// The patterns of the proxy's own clients, if the node has a scope.
+    pub(crate) client_patterns: Mutex<Vec<Pattern>>,
+}
+
+impl UnclaimedQueues {
+    pub(crate) fn new(context: Arc<DeliveryContext>) -> Self {
+        Self {
+            context,
+            has_claims: Notify::new(),
+            collection_secs: AtomicU64::new(0),
+            client_patterns: Mutex::default(),
+        }
+    }
+
+    /// Makes the proxy keep all its messages for [`COLLECTION_SECS`], because it may have clients that it does not know.
+    pub(crate) fn keep_all_for_a_while(&self) {
+        self.collection_secs.store(COLLECTION_SECS, Release);
+    }
+
+    pub(crate) fn keeps_all(&self) -> bool {
+        self.collection_secs.load(Relaxed) > 0
+    }
+
+    /// Records time that this node has spent with peers.
+    pub(crate) fn age(&self, secs: u64) {
+        let _ = self.collection_secs.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(secs));
+    }
+
+    /// Counts the messages on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.
+    pub(crate) fn count_uncollected(&self, ledger: &mut Ledger, queue: ReaderId, topics: &[Name]) {
+        let Some(claims) = ledger.reader(queue).and_then(Reader::collection).filter(|_| !topics.is_empty())
+        else {
+            return;
+        };
+        let is_claimed = matcher(&self.claimed_patterns(claims));
+        let lost = topics.iter().filter(|topic| !is_claimed(topic)).count();
+        ledger.count_dropped(queue, lost as u64, DropReason::Full);
+    }
+
     /// Returns whether the proxy also keeps the messages that match its patterns.
     pub(crate) fn is_collecting(&self, ledger: &Ledger, realm: &Realm) -> bool {
-        self.collection_secs.load(Relaxed) > 0
-            || self.matcher.boundary.0.is_some() && !collected_patterns(ledger, realm).is_empty()
+        self.keeps_all()
+            || self.context.matcher.boundary.0.is_some() && !collected_patterns(ledger, realm).is_empty()
     }
 
     /// Returns the patterns to which clients have subscribed since a collection began, or before that and without a claim.
@@ -148,17 +185,17 @@ impl Shared {
     /// Counts the [collected](collect) messages to which no client has subscribed.
     pub(crate) async fn count_collected(&self, realm: &Realm) -> Result<u64, DurableError> {
         let (queue, patterns) = {
-            let ledger = self.store.ledger();
+            let ledger = self.context.store.ledger();
             let Some((queue, claims)) = collection(&ledger, realm) else { return Ok(0) };
             (queue, self.claimed_patterns(claims))
         };
         let is_claimed = matcher(&patterns);
-        self.store.sync().await?;
+        self.context.store.sync().await?;
         let mut position = Position::front(queue);
         // A backlog that was copied and then moved has arrived twice.
         let mut positions = HashSet::new();
         loop {
-            let entries = self.store.read(&mut position, READ_BYTES).await?;
+            let entries = self.context.store.read(&mut position, READ_BYTES).await?;
             if entries.is_empty() {
                 return Ok(positions.len() as u64);
             }
@@ -175,6 +212,7 @@ impl Shared {
             |it: &Reader| it.destination.claims.as_ref().is_some_and(|it| !it.requested.is_empty());
         // Each claim ends with a sync.
         let _ = self
+            .context
             .store
             .wait_for(|ledger| ledger.readers().all(|(_, it)| !is_requested(it)).then_some(()))
             .await;
@@ -183,7 +221,7 @@ impl Shared {
     /// Requests the unclaimed messages of the local subscription `name` that match `patterns`, if it has any. Patterns that
     /// `are_new` to their client also get the messages that others have claimed.
     pub(crate) fn claim(&self, realm: &Realm, name: &str, patterns: &[Pattern], are_new: bool) {
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         if let Some(queue) = find_subscription(&ledger, realm, &format!("{UNCLAIMED_PREFIX}{name}")) {
             let is_owed = ledger.reader(queue).is_some_and(|reader| reader.owed_messages() > 0);
             let is_late = ledger
@@ -204,7 +242,7 @@ impl Shared {
     /// Carries out the claims. Never returns.
     pub(crate) async fn serve_claims(&self) {
         loop {
-            let next = self.store.ledger().readers().find_map(|(id, Reader { destination, .. })| {
+            let next = self.context.store.ledger().readers().find_map(|(id, Reader { destination, .. })| {
                 let is_requested = !destination.claims.as_ref()?.requested.is_empty();
                 is_requested.then(|| (id, destination.clone()))
             });
@@ -226,13 +264,13 @@ impl Shared {
         let is_granted = matcher(&granted);
         let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
         let name = destination.definition.name.strip_prefix(UNCLAIMED_PREFIX).unwrap_or_default();
-        let subscription = find_subscription(&self.store.ledger(), &realm, name);
+        let subscription = find_subscription(&self.context.store.ledger(), &realm, name);
         // Only the entries that are on disk can be read.
-        self.store.sync().await?;
+        self.context.store.sync().await?;
         let mut position = Position::front(queue);
         let mut messages = 0;
         while let Some(subscription) = subscription {
-            let entries = self.store.read(&mut position, READ_BYTES).await?;
+            let entries = self.context.store.read(&mut position, READ_BYTES).await?;
             if entries.is_empty() {
                 break;
             }
@@ -245,11 +283,11 @@ impl Shared {
                 }
             }
         }
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         record_claim(&mut ledger, queue, &requested, messages);
         change_claims(&mut ledger, queue, |claims| _ = claims.requested.drain(..requested.len()));
         ledger.request_sync();
-        self.store.wake_writer();
+        self.context.store.wake_writer();
         Ok(())
     }
 
@@ -259,8 +297,8 @@ impl Shared {
             let refusal = ledger.reader(to).and_then(|it| ledger.refusal_of(it, entry.message.len()));
             (refusal.is_none() && !ledger.is_congested()).then_some(())
         };
-        self.store.wait_for(has_room).await?;
-        let mut ledger = self.store.ledger();
+        self.context.store.wait_for(has_room).await?;
+        let mut ledger = self.context.store.ledger();
         if is_first || ledger.reader(to).is_some_and(|it| it.destination.definition.is_proxy()) {
             let origin = Origin {
                 predecessor: Origin::INHERITED,
@@ -269,8 +307,8 @@ impl Shared {
                 adoption: OutboxPosition::CLAIMED,
                 ..entry.origin.clone().unwrap_or_default()
             };
-            ledger.receive(to, origin, 0, entry.message.clone(), None, self.clock.unix());
-            self.store.wake_writer();
+            ledger.receive(to, origin, 0, entry.message.clone(), None, self.context.clock.unix());
+            self.context.store.wake_writer();
         }
         Ok(())
     }

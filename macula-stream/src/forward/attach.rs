@@ -5,37 +5,35 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime, Realm, decode, wire};
 use macula_pubsub::{AttachedMessage, Outbox, ReceiptSender};
-use macula_transport::Transport;
 use prost::Message as _;
 use tokio::time::Instant;
 
+use crate::Outgoing;
 use crate::attached::{Arrival, OutgoingStream, RETRANSMISSION_TIMEOUT, stream_of};
+use crate::context::DeliveryContext;
 use crate::message::{may_expire, time_of};
 use crate::position::split_series;
-use crate::service::Shared;
 use crate::store::{Entry, Tally};
-use crate::{Durable, Outgoing};
 
 /// Maximum number of entries that one frame carries.
 const ENTRIES_MAX: usize = 16;
 
-struct Attacher(Weak<Shared>);
+pub(crate) struct Attacher(Weak<DeliveryContext>);
 
-impl<T: Transport> Durable<T> {
-    /// Returns the argument for [`PubSub::set_outbox`](macula_pubsub::PubSub::set_outbox). An acknowledged message then reaches
-    /// all subscribers of a node in one frame, provided that its context has the [`index`](crate::Recorded::index).
-    pub fn outbox(&self) -> impl Outbox + use<T> {
-        self.shared.attached.incoming.lock().get_or_insert_default();
-        Attacher(Arc::downgrade(&self.shared))
+impl Attacher {
+    /// Enables attached entries.
+    pub(crate) fn new(context: &Arc<DeliveryContext>) -> Self {
+        context.attached.incoming.lock().get_or_insert_default();
+        Self(Arc::downgrade(context))
     }
 }
 
 impl Outbox for Attacher {
     fn attach(&self, index: u64, peers: &[NodeId], time: Option<PublicationTime>) -> Vec<(NodeId, Bytes)> {
-        let Some(shared) = self.0.upgrade() else { return Vec::new() };
-        let ledger = shared.store.ledger();
+        let Some(context) = self.0.upgrade() else { return Vec::new() };
+        let ledger = context.store.ledger();
         let Some(entry) = ledger.recent_entry(index) else { return Vec::new() };
-        let mut outgoing = shared.attached.outgoing.lock();
+        let mut outgoing = context.attached.outgoing.lock();
         let mut lists = vec![wire::AttachedEntries { entries: Vec::new(), sequence: index }; peers.len()];
         let now = Instant::now();
         for tag in &entry.tags {
@@ -44,12 +42,12 @@ impl Outbox for Attacher {
             let Ok(at) = stream.reserved.binary_search_by_key(&index, |it| it.offset.index) else { continue };
             let list = peers.binary_search(&owner).ok().map(|at| &mut lists[at].entries);
             if let Some(list) = list.filter(|list| list.len() < ENTRIES_MAX) {
-                list.push(describe(&shared, stream, entry, time));
+                list.push(describe(&context, stream, entry, time));
                 stream.reserved[at].sent_at = Some(now);
                 stream.reserved[at].due = now + RETRANSMISSION_TIMEOUT;
             } else if stream.reserved[at].sent_at.is_none() {
                 stream.reserved.remove(at);
-                shared.wake_forwarder(tag.reader);
+                context.wake_forwarder(tag.reader);
             }
         }
         let mut attachments = Vec::new();
@@ -65,9 +63,9 @@ impl Outbox for Attacher {
         let AttachedMessage {
             publisher, attachment, topic, payload, is_retained, outbox_position, time, ..
         } = message;
-        let Some(shared) = self.0.upgrade() else { return };
-        let wire::AttachedEntries { entries, sequence } = decode_or_count(&shared, attachment.clone());
-        let incoming = shared.attached.incoming.lock();
+        let Some(context) = self.0.upgrade() else { return };
+        let wire::AttachedEntries { entries, sequence } = decode_or_count(&context, attachment.clone());
+        let incoming = context.attached.incoming.lock();
         let Some(streams) = incoming.as_ref().and_then(|incoming| incoming.get(&publisher)) else { return };
         // The stream determines the realm, which is not encoded.
         let realm = &Realm::default();
@@ -91,26 +89,26 @@ impl Outbox for Attacher {
     }
 
     fn on_receipts(&self, from: NodeId, receipts: Bytes) {
-        let Some(shared) = self.0.upgrade() else { return };
-        for receipt in &decode_or_count(&shared, receipts).entries {
-            release(&shared, &from, receipt);
+        let Some(context) = self.0.upgrade() else { return };
+        for receipt in &decode_or_count(&context, receipts).entries {
+            release(&context, &from, receipt);
         }
     }
 }
 
-fn decode_or_count(shared: &Shared, encoded: Bytes) -> wire::AttachedEntries {
-    decode(encoded).inspect_err(|_| _ = shared.metrics.malformed.inc()).unwrap_or_default()
+fn decode_or_count(context: &DeliveryContext, encoded: Bytes) -> wire::AttachedEntries {
+    decode(encoded).inspect_err(|_| _ = context.metrics.malformed.inc()).unwrap_or_default()
 }
 
 /// Returns the fields of an entry that its live message lacks. `stated` is the time in that message.
 fn describe(
-    shared: &Shared,
+    context: &DeliveryContext,
     stream: &OutgoingStream,
     entry: &Entry,
     stated: Option<PublicationTime>,
 ) -> wire::AttachedEntry {
-    let time = time_of(&entry.message).unwrap_or_else(|| shared.message_clock.date(entry, stream.recipient));
-    let sent = stream.opened_at.elapsed().saturating_sub(shared.message_clock.age(entry));
+    let time = time_of(&entry.message).unwrap_or_else(|| context.message_clock.date(entry, stream.recipient));
+    let sent = stream.opened_at.elapsed().saturating_sub(context.message_clock.age(entry));
     wire::AttachedEntry {
         stream: stream.id,
         ordinal: entry.offset(stream.reader).unwrap_or_default().ordinal,
@@ -121,9 +119,9 @@ fn describe(
 }
 
 /// Removes the entries that a receipt covers from their backlog. Returns `None` if the forwarder has taken them over.
-fn release(shared: &Shared, from: &NodeId, receipt: &wire::AttachedEntry) -> Option<()> {
-    let mut ledger = shared.store.ledger();
-    let mut outgoing = shared.attached.outgoing.lock();
+fn release(context: &DeliveryContext, from: &NodeId, receipt: &wire::AttachedEntry) -> Option<()> {
+    let mut ledger = context.store.ledger();
+    let mut outgoing = context.attached.outgoing.lock();
     let stream = outgoing.get_mut(from)?.iter_mut().find(|stream| stream.id == receipt.stream)?;
     let reader = stream.reader;
     if let Some(tally) = Tally::from_bytes(&receipt.tally) {
@@ -135,6 +133,6 @@ fn release(shared: &Shared, from: &NodeId, receipt: &wire::AttachedEntry) -> Opt
     let offset = last.offset;
     let next_stored_at = stream.reserved.get(at + 1).unwrap_or(last).stored_at;
     drop((outgoing, ledger));
-    shared.metrics.forwarded.inc_by(shared.store.acknowledge(reader, offset, next_stored_at));
+    context.metrics.forwarded.inc_by(context.store.acknowledge(reader, offset, next_stored_at));
     Some(())
 }

@@ -8,6 +8,7 @@
 //! before the entries behind it, so it survives every restart that they survive.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::DurableError;
-use crate::service::Shared;
+use crate::context::DeliveryContext;
 use crate::store::{Barrier, Ledger, Origin, Position, Reader, ReaderId};
 
 /// Size of an encoded [`Mark`].
@@ -47,7 +48,7 @@ struct Mark {
 
 /// A subscriber's record of the marks that it did not reach.
 #[derive(Default)]
-pub(crate) struct MarkTimeouts {
+struct MarkTimeouts {
     /// Recent timeouts, by local reader, waiting publisher and marked publisher. They keep a series of barriers for
     /// one dead node from timing out one by one.
     timed_out: Mutex<BTreeMap<(ReaderId, NodeId, NodeId), Instant>>,
@@ -135,11 +136,21 @@ fn marks_before(reader: &Reader, messages: u64) -> Vec<Mark> {
     latest.into_values().collect()
 }
 
-impl Shared {
+/// Creates marks and barriers as a publisher, and waits for marks as a subscriber.
+pub(crate) struct Barriers {
+    context: Arc<DeliveryContext>,
+    mark_timeouts: MarkTimeouts,
+}
+
+impl Barriers {
+    pub(super) fn new(context: Arc<DeliveryContext>) -> Self {
+        Self { context, mark_timeouts: MarkTimeouts::default() }
+    }
+
     /// Returns the marks that `successor` must follow, each preceded by the id of its subscription.
     pub(crate) async fn outbox_marks(&self, successor: NodeId) -> Vec<u8> {
         let mut ends = Vec::new();
-        for (id, reader) in self.store.ledger().readers().filter(|(_, reader)| !reader.is_drained()) {
+        for (id, reader) in self.context.store.ledger().readers().filter(|(_, reader)| !reader.is_drained()) {
             if let Some(owner) =
                 reader.destination.remote_owner().filter(|_| !reader.destination.is_inherited())
             {
@@ -151,22 +162,22 @@ impl Shared {
         };
         let begun = Instant::now();
         for (id, owner, end) in &ends {
-            if *owner == successor || self.liveness.is_present(owner) {
+            if *owner == successor || self.context.liveness.is_present(owner) {
                 let limit = if *owner == successor { SUCCESSOR_TIMEOUT } else { IN_FLIGHT_TIMEOUT };
                 let forwarded =
-                    self.store.wait_for(|ledger| is_forwarded(ledger, *id, end.index).then_some(()));
+                    self.context.store.wait_for(|ledger| is_forwarded(ledger, *id, end.index).then_some(()));
                 let _ = timeout(limit.saturating_sub(begun.elapsed()), forwarded).await;
             }
         }
 
-        let ledger = self.store.ledger();
-        let volatile_run = if self.is_volatile { ledger.run } else { 0 };
+        let ledger = self.context.store.ledger();
+        let volatile_run = if self.context.is_volatile { ledger.run } else { 0 };
         let mut encoded = Vec::new();
         for (id, reader) in ledger.readers() {
             let own = ends
                 .iter()
                 .find(|(of, _, end)| *of == id && !is_forwarded(&ledger, id, end.index))
-                .map(|(_, _, end)| Mark { publisher: self.me, volatile_run, ordinal: end.ordinal });
+                .map(|(_, _, end)| Mark { publisher: self.context.me, volatile_run, ordinal: end.ordinal });
             // Pass on this node's barriers too, since the client may have published nothing behind them.
             let marks = marks_before(reader, u64::MAX).into_iter().filter(|mark| !mark.is_reached_by(reader));
             for mark in marks.chain(own) {
@@ -179,10 +190,12 @@ impl Shared {
 
     /// Sets a barrier for each of another node's [marks](Self::outbox_marks).
     pub(crate) fn follow_marks(&self, encoded: &[u8]) {
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         for mut item in encoded.chunks_exact(8 + MARK_BYTES) {
             let subscription = item.get_u64();
-            let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.me) else { continue };
+            let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.context.me) else {
+                continue;
+            };
             let is_marked = |reader: &Reader| {
                 reader.destination.subscription == subscription
                     && !reader.destination.is_inherited()
@@ -200,12 +213,12 @@ impl Shared {
             }
         }
         drop(ledger);
-        self.store.wake_writer();
+        self.context.store.wake_writer();
     }
 
     /// Returns the number of the reader's messages that precede its first barrier.
     pub(super) fn messages_before_barrier(&self, reader: ReaderId) -> u64 {
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         ledger
             .reader(reader)
             .and_then(|reader| reader.barriers.first())
@@ -217,9 +230,9 @@ impl Shared {
         if self.messages_before_barrier(reader) == u64::MAX {
             return Ok(DueBarriers::default());
         }
-        let entries = self.store.read(&mut Position::front(reader), 1).await?;
+        let entries = self.context.store.read(&mut Position::front(reader), 1).await?;
         let messages = entries.first().and_then(|first| first.offset(reader)).unwrap_or_default().messages;
-        let due = self.store.ledger().reader(reader).map(|reader| marks_before(reader, messages));
+        let due = self.context.store.ledger().reader(reader).map(|reader| marks_before(reader, messages));
         let mut marks = Vec::new();
         for mark in due.iter().flatten().take(MARKS_MAX) {
             mark.encode(&mut marks);
@@ -233,7 +246,8 @@ impl Shared {
         // Start all timeouts now, so that they do not add up.
         marks.clone().for_each(|mark| _ = self.awaited_for(reader, mark));
         for mark in marks {
-            if self.awaited_for(reader, mark) >= ABSENT_TIMEOUT && !self.liveness.is_present(&mark.publisher)
+            if self.awaited_for(reader, mark) >= ABSENT_TIMEOUT
+                && !self.context.liveness.is_present(&mark.publisher)
             {
                 continue;
             }
@@ -253,7 +267,7 @@ impl Shared {
 
     /// Returns how long streams have waited for the next entry of a mark's publisher, or zero if the mark is reached.
     fn awaited_for(&self, id: ReaderId, mark: Mark) -> Duration {
-        let received = self.store.ledger().reader(id).map(|reader| mark.received_by(reader));
+        let received = self.context.store.ledger().reader(id).map(|reader| mark.received_by(reader));
         let Some(received) = received.filter(|received| *received < mark.ordinal) else {
             return Duration::ZERO;
         };
@@ -274,19 +288,20 @@ impl Shared {
         let received = |ledger: &Ledger| ledger.reader(id).map_or(0, |reader| mark.received_by(reader));
         let is_full =
             |ledger: &Ledger| ledger.reader(id).is_some_and(|reader| ledger.refusal(reader).is_some());
-        let mut ordinal = received(&self.store.ledger());
+        let mut ordinal = received(&self.context.store.ledger());
         let mut progressed_at = Instant::now();
         while ordinal < mark.ordinal {
             if self.mark_timeouts.is_abandoned(id, mark, ordinal) {
                 return false;
             }
-            let next = self.store.wait_for(|ledger| Some(received(ledger)).filter(|next| *next > ordinal));
+            let next =
+                self.context.store.wait_for(|ledger| Some(received(ledger)).filter(|next| *next > ordinal));
             let outcome = timeout(ABSENT_TIMEOUT, next).await;
-            let is_present = self.liveness.is_present(&mark.publisher);
+            let is_present = self.context.liveness.is_present(&mark.publisher);
             match outcome {
                 Ok(Ok(next)) => ordinal = next,
                 // The publisher cannot make progress while the queue is full.
-                Err(_) if is_full(&self.store.ledger()) => {}
+                Err(_) if is_full(&self.context.store.ledger()) => {}
                 Err(_) if is_present && progressed_at.elapsed() < PRESENT_TIMEOUT => continue,
                 Err(_) if is_present => {
                     self.mark_timeouts.abandon(id, mark, ordinal, progressed_at);

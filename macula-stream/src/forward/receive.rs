@@ -13,14 +13,14 @@ use prost::Message as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::SessionError;
 use super::barrier::MARK_BYTES;
 use super::batch::Batch;
 use super::transit::TransitMeter;
-use crate::access::ReadRights;
+use super::{Forwarding, SessionError};
 use crate::attached::{Arrival, IncomingStream};
+use crate::context::DeliveryContext;
 use crate::message::{Content, reduce_lifetime, topic_of};
-use crate::service::Shared;
+use crate::read_rights::ReadRights;
 use crate::store::{Ledger, Origin, Reader, ReaderId, Tally, hash_id};
 use crate::{DropReason, unclaimed};
 
@@ -29,7 +29,8 @@ const RENAME_TIMEOUT: Duration = Duration::from_secs(30);
 const RENAME_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Receiver<'a> {
-    shared: &'a Shared,
+    context: &'a DeliveryContext,
+    forwarding: &'a Forwarding,
     reader: ReaderId,
     realm: Realm,
     from: NodeId,
@@ -64,22 +65,22 @@ enum Checked {
 
 /// Serves a stream whose first frame is `open`.
 pub(crate) async fn receive(
-    shared: &Shared,
+    forwarding: &Forwarding,
     from: NodeId,
     open: &Frame,
     tx: &mut impl StreamTx,
     rx: &mut impl StreamRx,
 ) -> Result<(), SessionError> {
-    let mut receiver = Receiver::open(shared, from, open.header()?).ok_or(SessionError::Refused)?;
+    let mut receiver = Receiver::open(forwarding, from, open.header()?).ok_or(SessionError::Refused)?;
     let opened_at = receiver.opened_at;
     let has_room = async {
         if receiver.is_proxy {
-            shared.await_assignment().await;
-            while let Some(until) = shared.proxy_pause() {
+            forwarding.replacement.await_assignment().await;
+            while let Some(until) = forwarding.replacement.proxy_pause() {
                 sleep_until(until).await;
             }
         }
-        shared.reach_marks(receiver.reader, from, open.payload()).await;
+        forwarding.barriers.reach_marks(receiver.reader, from, open.payload()).await;
         receiver.wait_for_room().await
     };
     let draining = tx.draining();
@@ -92,7 +93,7 @@ pub(crate) async fn receive(
     }
     // Neither a predecessor's backlog nor an older release names a run.
     let (attached, _registration) =
-        shared.attached.open_incoming(from).filter(|_| receiver.open.run != 0).unzip();
+        forwarding.context.attached.open_incoming(from).filter(|_| receiver.open.run != 0).unzip();
     receiver.attached = attached;
     if let Some(tally) = Tally::from_bytes(open.payload().as_chunks::<MARK_BYTES>().1) {
         receiver.count_own_losses(tally);
@@ -112,8 +113,9 @@ pub(crate) async fn receive(
 }
 
 impl<'a> Receiver<'a> {
-    pub(super) fn open(shared: &'a Shared, from: NodeId, open: wire::DurableOpen) -> Option<Self> {
-        let ledger = shared.store.ledger();
+    pub(super) fn open(forwarding: &'a Forwarding, from: NodeId, open: wire::DurableOpen) -> Option<Self> {
+        let context = &*forwarding.context;
+        let ledger = context.store.ledger();
         let (reader, found) = ledger.readers().find(|(_, reader)| {
             reader.destination.is_local() && reader.destination.subscription == open.subscription
         })?;
@@ -125,14 +127,17 @@ impl<'a> Receiver<'a> {
             tracing::warn!(%name, peer = %from.short(), "a durable subscription has too many publishers");
             return None;
         }
-        let may_capture = shared.authorizer.may_capture(from, &found.destination);
+        let may_capture = context.authorizer.may_capture(from, &found.destination);
         let is_proxy = found.destination.definition.is_proxy();
         drop(ledger);
-        shared.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;
+        context.gate.admit_further(Access { peer: from, realm: &realm, action: Action::Enter }).ok()?;
         let is_predecessor = open.predecessor != 0
-            && (from == shared.me || may_capture || shared.has_succeeded(&from, open.subscription));
+            && (from == context.me
+                || may_capture
+                || forwarding.registry.has_succeeded(&from, open.subscription));
         let receiver = Self {
-            shared,
+            context,
+            forwarding,
             reader,
             realm,
             from,
@@ -141,8 +146,8 @@ impl<'a> Receiver<'a> {
             opened_at: Instant::now(),
             is_predecessor,
             is_proxy,
-            may_join_scope: shared.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
-                && !shared.liveness.is_present(&from),
+            may_join_scope: context.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
+                && !context.liveness.is_present(&from),
             attached: None,
             patterns: Mutex::default(),
             rights: Mutex::default(),
@@ -154,7 +159,7 @@ impl<'a> Receiver<'a> {
 
     /// Returns `false` if the policy forbids the subscription altogether. The peer then keeps its backlog.
     fn is_subscription_allowed(&self) -> bool {
-        self.rights.lock().refresh(self.shared, self.reader).is_ok()
+        self.rights.lock().refresh(self.context, self.reader).is_ok()
     }
 
     /// Returns `false` if the policy forbids the peer to publish any of the subscription's topics. It then keeps its backlog.
@@ -162,15 +167,15 @@ impl<'a> Receiver<'a> {
         let may_publish = |pattern: &String| {
             let access =
                 Access { peer: self.from, realm: &self.realm, action: Action::PublishWithin(pattern) };
-            self.shared.gate.check_further(access).is_ok()
+            self.context.gate.check_further(access).is_ok()
         };
         let patterns = &self.patterns.lock().0;
         self.is_predecessor || patterns.is_empty() || patterns.iter().any(may_publish)
     }
 
     pub(super) async fn wait_for_room(&self) -> Result<(), SessionError> {
-        let bytes = self.shared.refused_batches.lock().remove(&(self.reader, self.from)).unwrap_or(0);
-        let has_room = self.shared.store.wait_for(|ledger| match self.has_room(ledger, bytes) {
+        let bytes = self.forwarding.refused_batches.lock().remove(&(self.reader, self.from)).unwrap_or(0);
+        let has_room = self.context.store.wait_for(|ledger| match self.has_room(ledger, bytes) {
             Ok(false) => None,
             outcome => Some(outcome),
         });
@@ -196,7 +201,7 @@ impl<'a> Receiver<'a> {
             let tally = *self.tally.lock();
             let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
             // Duplicates must also wait for the sync, because the original entries may not be on disk yet.
-            self.shared.store.sync().await?;
+            self.context.store.sync().await?;
             tx.send(self.stored(count, &mut reported, new_tally)?).await?;
         }
         Ok(())
@@ -207,13 +212,13 @@ impl<'a> Receiver<'a> {
     fn log_tally(&self, ledger: &mut Ledger) {
         let Some(tally) = ledger.reader(self.reader).map(|reader| reader.tally(ledger.run())) else { return };
         if tally.messages > 0 && self.tally.lock().replace(tally) != Some(tally) {
-            ledger.receive(self.reader, tally.to_origin(), 0, Bytes::new(), None, self.shared.clock.unix());
+            ledger.receive(self.reader, tally.to_origin(), 0, Bytes::new(), None, self.context.clock.unix());
         }
     }
 
     /// Reports a gap if a tally that the publisher has kept shows that this node has lost its own messages.
     fn count_own_losses(&self, kept: Tally) {
-        let mut ledger = self.shared.store.ledger();
+        let mut ledger = self.context.store.ledger();
         let lost = ledger.reader(self.reader).map_or(0, |reader| reader.shortfall(kept));
         if lost > 0 && kept.run != ledger.run() {
             let missed = ledger.receive(
@@ -222,10 +227,10 @@ impl<'a> Receiver<'a> {
                 lost,
                 Bytes::new(),
                 None,
-                self.shared.clock.unix(),
+                self.context.clock.unix(),
             );
-            self.shared.metrics.missed.inc_by(missed);
-            ledger.save_losses(self.shared.clock.unix());
+            self.context.metrics.missed.inc_by(missed);
+            ledger.save_losses(self.context.clock.unix());
         }
     }
 
@@ -233,7 +238,7 @@ impl<'a> Receiver<'a> {
     fn stored(&self, batches: u64, reported: &mut u64, tally: Option<Tally>) -> Result<Frame, SessionError> {
         let version = self.adoption_version();
         let adoptions = if std::mem::replace(reported, version) == version { 0 } else { version };
-        let unix_ms = if batches == 0 { self.shared.message_clock.reference() } else { 0 };
+        let unix_ms = if batches == 0 { self.context.message_clock.reference() } else { 0 };
         let stream = self.attached.as_ref().filter(|_| batches == 0).map_or(0, |stream| stream.id);
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
@@ -243,7 +248,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn adoption_version(&self) -> u64 {
-        if self.is_proxy { self.shared.own_adoption_version() } else { 0 }
+        if self.is_proxy { self.forwarding.registry.adoptions().own_version() } else { 0 }
     }
 
     /// Stores batches until the stream ends or the queue is full, and reports the running count of stored batches.
@@ -255,7 +260,7 @@ impl<'a> Receiver<'a> {
         invited: u64,
         mut transit: TransitMeter,
     ) -> Result<(), SessionError> {
-        let store = &self.shared.store;
+        let store = &self.context.store;
         while let Some((batch, sent)) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             let last = entries.last().map(|entry| entry.ordinal);
@@ -306,7 +311,7 @@ impl<'a> Receiver<'a> {
             }
             let tally = *self.tally.lock();
             let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
-            self.shared.store.sync().await?;
+            self.context.store.sync().await?;
             // The publisher must learn of a session's move before it releases an entry.
             if self.adoption_version() != invited {
                 return Ok(());
@@ -320,13 +325,13 @@ impl<'a> Receiver<'a> {
     /// Waits while `entries` are for a site whose name this node does not know as its own. A backlog can arrive ahead of the
     /// certificate with that name, and would be set aside as unclaimed.
     async fn await_own_name(&self, entries: &[wire::DurableEntry]) {
-        let Some(scope) = &self.shared.matcher.boundary.0 else { return };
+        let Some(scope) = &self.context.matcher.boundary.0 else { return };
         let root = scope.prefix().as_str().trim_end_matches(|it| it != '.');
         let is_for_other_name = |topic: &str| {
             topic.starts_with(root)
                 && scope.local_stored_name(topic).is_none()
                 && !self.patterns.lock().0.iter().any(|pattern| matches(pattern, topic))
-                && self.shared.store.ledger().renames.aliases(topic).is_empty()
+                && self.context.store.ledger().renames.aliases(topic).is_empty()
         };
         while self.opened_at.elapsed() < RENAME_TIMEOUT
             && entries.iter().filter_map(|entry| topic_of(&entry.message)).any(is_for_other_name)
@@ -337,7 +342,7 @@ impl<'a> Receiver<'a> {
 
     /// Stores the new entries of a batch. Returns `false`, and stores nothing, if the queue is full.
     pub(super) fn store_entries(&self, entries: Vec<wire::DurableEntry>) -> Result<bool, SessionError> {
-        let Shared { store, metrics, message_clock, events, .. } = self.shared;
+        let DeliveryContext { store, metrics, message_clock, events, .. } = self.context;
         self.update_patterns();
         if !self.is_subscription_allowed() {
             return Err(SessionError::Refused);
@@ -349,20 +354,23 @@ impl<'a> Receiver<'a> {
             return Err(SessionError::Refused);
         }
         let mut missed = 0;
-        let is_successor = self.is_proxy && self.shared.is_assigned_a_proxy();
+        let is_successor = self.is_proxy && self.forwarding.replacement.is_assigned_a_proxy();
         let mut ledger = store.ledger();
-        if self.is_proxy && self.from != self.shared.me && self.shared.proxy_pause().is_some() {
+        if self.is_proxy
+            && self.from != self.context.me
+            && self.forwarding.replacement.proxy_pause().is_some()
+        {
             return Ok(false);
         }
         if !self.has_room(&ledger, bytes)? {
-            self.shared.refused_batches.lock().insert((self.reader, self.from), bytes);
+            self.forwarding.refused_batches.lock().insert((self.reader, self.from), bytes);
             return Ok(false);
         }
         let now = message_clock.stamp(&mut ledger);
         let is_for_lost_proxy = self.is_proxy && self.open.predecessor != 0;
         let keeps_all = is_for_lost_proxy
             || is_successor
-            || (self.is_proxy && self.shared.is_collecting(&ledger, &self.realm));
+            || (self.is_proxy && self.forwarding.unclaimed.is_collecting(&ledger, &self.realm));
         let mut unclaimed_queue = None;
         let mut claimed = 0;
         let mut uncollected = Vec::new();
@@ -430,7 +438,7 @@ impl<'a> Receiver<'a> {
         }
         if let Some(queue) = unclaimed_queue {
             unclaimed::record_claim(&mut ledger, queue, &[], claimed);
-            unclaimed::count_uncollected(self.shared, &mut ledger, queue, &uncollected);
+            self.forwarding.unclaimed.count_uncollected(&mut ledger, queue, &uncollected);
         }
         if let Some(reader) = ledger.reader(self.reader).filter(|_| missed > 0) {
             metrics.missed.inc_by(missed);
@@ -444,7 +452,7 @@ impl<'a> Receiver<'a> {
                 messages = missed,
             );
             // The gap is reported only once, so its count has to reach the disk with the batch.
-            ledger.save_losses(self.shared.clock.unix());
+            ledger.save_losses(self.context.clock.unix());
         }
         self.log_tally(&mut ledger);
         drop(ledger);
@@ -461,7 +469,7 @@ impl<'a> Receiver<'a> {
     }
 
     fn update_patterns(&self) {
-        let ledger = self.shared.store.ledger();
+        let ledger = self.context.store.ledger();
         let Some(reader) = ledger.reader(self.reader) else { return };
         let all = reader.destination.definition.patterns.iter().chain(&reader.destination.former_patterns);
         let (texts, index) = &mut *self.patterns.lock();
@@ -476,12 +484,12 @@ impl<'a> Receiver<'a> {
 
     /// Returns whether the patterns match a topic under another name of its site.
     fn matches_alias(&self, topic: &Name) -> bool {
-        let aliases = self.shared.store.ledger().renames.aliases(topic.as_str());
+        let aliases = self.context.store.ledger().renames.aliases(topic.as_str());
         self.patterns.lock().0.iter().any(|pattern| aliases.iter().any(|alias| matches(pattern, alias)))
     }
 
     fn check(&self, entry: &wire::DurableEntry) -> Checked {
-        let Shared { gate, metrics, .. } = self.shared;
+        let DeliveryContext { gate, metrics, .. } = self.context;
         if entry.message.is_empty() {
             return Checked::Skipped;
         }
@@ -502,7 +510,7 @@ impl<'a> Receiver<'a> {
         if !is_matched && !self.matches_alias(&content.topic) {
             return Checked::Unclaimed;
         }
-        let is_readable = self.rights.lock().allows(self.shared, &content.topic);
+        let is_readable = self.rights.lock().allows(self.context, &content.topic);
         if is_readable { Checked::Accepted(content) } else { Checked::Skipped }
     }
 }

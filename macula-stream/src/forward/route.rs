@@ -11,9 +11,9 @@ use macula_pubsub::Pattern;
 use tokio::time::Instant;
 
 use crate::DropReason;
-use crate::access::ReadRights;
+use crate::context::DeliveryContext;
 use crate::message::{Content, may_expire, reduce_lifetime, with_time};
-use crate::service::Shared;
+use crate::read_rights::ReadRights;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
 use crate::timeline::Recipient;
 
@@ -73,13 +73,13 @@ impl Source {
 
 impl Route {
     /// Returns `None` if the reader is gone or has no receiver.
-    pub(super) fn of(shared: &Shared, ledger: &Ledger, id: ReaderId) -> Option<Self> {
+    pub(super) fn of(context: &DeliveryContext, ledger: &Ledger, id: ReaderId) -> Option<Self> {
         let Reader { destination, progress, tail, .. } = ledger.reader(id)?;
-        let local = destination.is_local().then_some((shared.me, destination.subscription));
+        let local = destination.is_local().then_some((context.me, destination.subscription));
         let (node, subscription) = destination.target().or(local)?;
         let mut open = wire::DurableOpen {
             subscription,
-            is_volatile: shared.is_volatile,
+            is_volatile: context.is_volatile,
             adoption: destination.adopted_through,
             ..Default::default()
         };
@@ -114,9 +114,9 @@ impl Route {
     }
 
     /// Returns the time until which all unsent entries are left to their live messages.
-    pub(super) fn reserved_until(&self, shared: &Shared) -> Option<Instant> {
-        let ledger = shared.store.ledger();
-        shared.attached.reserved_until(
+    pub(super) fn reserved_until(&self, context: &DeliveryContext) -> Option<Instant> {
+        let ledger = context.store.ledger();
+        context.attached.reserved_until(
             &self.node,
             self.reader,
             ledger.reader(self.reader)?,
@@ -171,27 +171,27 @@ impl Route {
     }
 
     /// Returns whether a predecessor's backlog must reach the subscription first, because its messages are older.
-    pub(super) fn must_wait(&self, shared: &Shared, ledger: &Ledger) -> bool {
+    pub(super) fn must_wait(&self, context: &DeliveryContext, ledger: &Ledger) -> bool {
         ledger.readers().any(|(id, reader)| {
             (self.open.predecessor == 0 || id < self.reader)
                 && reader.destination.is_closed
                 && reader.destination.target() == Some((self.node, self.open.subscription))
                 && !reader.is_drained()
-                && shared.authorizer.check_subscription(&reader.destination).is_ok()
+                && context.authorizer.check_subscription(&reader.destination).is_ok()
         })
     }
 
-    fn wants_inherited(&self, shared: &Shared, topic: &Name) -> bool {
+    fn wants_inherited(&self, context: &DeliveryContext, topic: &Name) -> bool {
         self.patterns.iter().any(|(pattern, is_internal)| {
             pattern.matches(topic)
-                && shared.matcher.boundary.admits(&self.node, &self.realm, topic, *is_internal)
+                && context.matcher.boundary.admits(&self.node, &self.realm, topic, *is_internal)
         })
     }
 
     /// Converts entries to their form on the wire. A message that the subscriber may not read becomes a gap.
     pub(super) fn prepare(
         &self,
-        shared: &Shared,
+        context: &DeliveryContext,
         rights: &ReadRights,
         entries: &[Arc<Entry>],
     ) -> Vec<wire::DurableEntry> {
@@ -201,19 +201,19 @@ impl Route {
             let is_adopted = self.inherited.iter().any(|source| source.offset(entry).is_some());
             let is_checked = rights.is_restricted() || own.is_none();
             let topic = is_checked.then(|| Content::decode(&entry.message)).flatten().map(|it| it.topic);
-            let is_denied = topic.as_ref().is_some_and(|topic| !rights.allows(shared, topic));
+            let is_denied = topic.as_ref().is_some_and(|topic| !rights.allows(context, topic));
             if let Some(offset) = own {
                 self.ordinal.store(offset.ordinal, Relaxed);
                 if is_denied {
-                    shared.store.ledger().count_dropped(self.reader, 1, DropReason::Forbidden);
+                    context.store.ledger().count_dropped(self.reader, 1, DropReason::Forbidden);
                 }
-            } else if is_denied || !topic.is_some_and(|topic| self.wants_inherited(shared, &topic)) {
+            } else if is_denied || !topic.is_some_and(|topic| self.wants_inherited(context, &topic)) {
                 continue;
             }
-            let time = || shared.message_clock.date(entry, self.recipient);
+            let time = || context.message_clock.date(entry, self.recipient);
             let mut message = if is_denied { Bytes::new() } else { with_time(&entry.message, time) };
             if may_expire(&message) {
-                reduce_lifetime(&mut message, shared.message_clock.age(entry));
+                reduce_lifetime(&mut message, context.message_clock.age(entry));
             }
             prepared.push(wire::DurableEntry {
                 run: entry.run,

@@ -13,16 +13,16 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::SessionError;
 use super::batch::{BATCH_BYTES, Batch};
 use super::merge::Merge;
 use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
-use crate::access::ReadRights;
+use super::{Forwarding, SessionError};
 use crate::attached::OutgoingStream;
 use crate::boundary::Side;
+use crate::context::DeliveryContext;
 use crate::message::may_expire;
-use crate::service::Shared;
+use crate::read_rights::ReadRights;
 use crate::store::{Entry, RUNS_MAX, ReaderId, Tally};
 use crate::timeline::{CONFIRMATION_DELAY_MAX, Recipient};
 
@@ -55,7 +55,8 @@ const BACKLOG_MILLIS: u64 = 1_000;
 
 struct Forwarder<T> {
     transport: T,
-    shared: Arc<Shared>,
+    context: Arc<DeliveryContext>,
+    forwarding: Arc<Forwarding>,
     reader: ReaderId,
     /// Notified when there are new entries or the window has room again.
     signal: Arc<Notify>,
@@ -79,21 +80,26 @@ struct InFlight {
 }
 
 /// Spawns forwarders on demand. Never returns.
-pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
+pub(crate) async fn run<T: Transport>(transport: &T, forwarding: &Arc<Forwarding>) {
+    let context = &forwarding.context;
     let mut forwarders = JoinSet::new();
     let mut running = BTreeMap::new();
     loop {
-        for (id, reader) in shared.store.ledger().readers() {
+        for (id, reader) in context.store.ledger().readers() {
             if has_work(reader) {
                 running.entry(id).or_insert_with(|| {
-                    let forwarder =
-                        Forwarder::new(transport.clone(), shared.clone(), id, reader.destination.is_local());
+                    let forwarder = Forwarder::new(
+                        transport.clone(),
+                        forwarding.clone(),
+                        id,
+                        reader.destination.is_local(),
+                    );
                     forwarders.spawn(boxed(forwarder.run()))
                 });
             }
         }
         tokio::select! {
-            () = shared.needs_forwarder.notified() => {}
+            () = context.needs_forwarder.notified() => {}
             Some(finished) = forwarders.join_next() => match finished {
                 Ok(id) => _ = running.remove(&id),
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
@@ -104,13 +110,14 @@ pub(crate) async fn run<T: Transport>(transport: &T, shared: &Arc<Shared>) {
 }
 
 impl<T: Transport> Forwarder<T> {
-    fn new(transport: T, shared: Arc<Shared>, reader: ReaderId, is_local: bool) -> Self {
+    fn new(transport: T, forwarding: Arc<Forwarding>, reader: ReaderId, is_local: bool) -> Self {
+        let context = forwarding.context.clone();
         let signal = Arc::default();
         // A local reader signals its consumer.
         if !is_local {
-            shared.store.attach(reader, &signal);
+            context.store.attach(reader, &signal);
         }
-        Self { transport, shared, reader, signal }
+        Self { transport, context, forwarding, reader, signal }
     }
 
     /// Forwards entries until the backlog is empty and the idle timeout expires.
@@ -119,15 +126,15 @@ impl<T: Transport> Forwarder<T> {
         let mut is_reopened = false;
         while let Some((mut route, must_wait)) = self.route() {
             let owner = route.node;
-            let peer_connected = self.shared.peer_connected.notified();
-            let is_local = owner == self.shared.me;
+            let peer_connected = self.forwarding.peer_connected.notified();
+            let is_local = owner == self.context.me;
             let is_reachable =
-                is_local || self.shared.liveness.is_present(&owner) || self.transport.is_connected(&owner);
-            if must_wait || !is_reachable || rights.refresh(&self.shared, self.reader).is_err() {
+                is_local || self.context.liveness.is_present(&owner) || self.transport.is_connected(&owner);
+            if must_wait || !is_reachable || rights.refresh(&self.context, self.reader).is_err() {
                 let _ = timeout(RETRY_DELAY, peer_connected).await;
                 continue;
             }
-            if self.shared.holds_back(self.reader, RETRY_DELAY) {
+            if self.forwarding.replacement.holds_back(self.reader, RETRY_DELAY) {
                 sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -136,7 +143,7 @@ impl<T: Transport> Forwarder<T> {
                 false => self.session(&mut route, &mut rights, &mut is_reopened).await,
             };
             // Persist the cursor before sending further runs. The store reports its own failures.
-            let _ = self.shared.store.sync().await;
+            let _ = self.context.store.sync().await;
             let Err(error) = ended else { continue };
             tracing::debug!(peer = %owner.short(), %error, "could not forward durable messages; retrying");
             let is_refused = match error {
@@ -153,23 +160,23 @@ impl<T: Transport> Forwarder<T> {
 
     /// Returns the plan for the next stream and whether it has to wait, or `None` if there is nothing to send.
     fn route(&self) -> Option<(Route, bool)> {
-        let mut ledger = self.shared.store.ledger();
+        let mut ledger = self.context.store.ledger();
         ledger.prune_inherited(self.reader);
         ledger.reader(self.reader).filter(|reader| has_work(reader))?;
-        let route = Route::of(&self.shared, &ledger, self.reader)?;
-        let must_wait = route.must_wait(&self.shared, &ledger);
+        let route = Route::of(&self.context, &ledger, self.reader)?;
+        let must_wait = route.must_wait(&self.context, &ledger);
         Some((route, must_wait))
     }
 
     /// Moves one batch to a successor on this node, or to this node's proxy.
     async fn pass_to_local(&self, route: &Route, rights: &ReadRights) -> Result<(), SessionError> {
-        let store = &self.shared.store;
+        let store = &self.context.store;
         let receiver =
-            Receiver::open(&self.shared, self.shared.me, route.open).ok_or(SessionError::Refused)?;
+            Receiver::open(&self.forwarding, self.context.me, route.open).ok_or(SessionError::Refused)?;
         receiver.wait_for_room().await?;
         let entries = Merge::front(route.readers()).read(store, INITIAL_WINDOW_BYTES).await?;
         let last = entries.last().ok_or(SessionError::Refused)?;
-        if receiver.store_entries(route.prepare(&self.shared, rights, &entries))? {
+        if receiver.store_entries(route.prepare(&self.context, rights, &entries))? {
             store.sync().await?;
             route.release(store, &route.ends(&entries), last.stored_at);
         }
@@ -183,8 +190,8 @@ impl<T: Transport> Forwarder<T> {
         rights: &mut ReadRights,
         is_reopened: &mut bool,
     ) -> Result<(), SessionError> {
-        let due = self.shared.due_barriers(self.reader).await?;
-        let tally = self.shared.store.ledger().reader(self.reader).and_then(|reader| reader.progress.tally);
+        let due = self.forwarding.barriers.due_barriers(self.reader).await?;
+        let tally = self.context.store.ledger().reader(self.reader).and_then(|reader| reader.progress.tally);
         // Marks are positions in the streams to the predecessor, which a successor would wait for in vain.
         let payload = match route.open.predecessor {
             0 => [due.marks.clone(), tally.map(Tally::to_bytes).unwrap_or_default()].concat().into(),
@@ -195,11 +202,11 @@ impl<T: Transport> Forwarder<T> {
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
         let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
-        let clock = &self.shared.message_clock;
+        let clock = &self.context.message_clock;
         let theirs = clock.read_reply(unix_ms, route.opened_at.elapsed());
         route.recipient = Recipient::Peer(theirs);
         route.has_stale_clock = route.opened_at.elapsed() > CONFIRMATION_DELAY_MAX;
-        let boundary = &self.shared.matcher.boundary;
+        let boundary = &self.context.matcher.boundary;
         if boundary.side_of(&route.node) == Side::Scope {
             // Another board of the site must not replace the server's clock.
             clock.observe(route.node, theirs);
@@ -210,7 +217,7 @@ impl<T: Transport> Forwarder<T> {
             clock.compare(route.node, theirs);
         }
         self.read_stored(route, &invitation).await?;
-        self.shared.store.ledger().confirm_barriers(self.reader, due.messages);
+        self.context.store.ledger().confirm_barriers(self.reader, due.messages);
         *is_reopened = !*is_reopened && route.opened_at.elapsed() > OPENING_DELAY_MAX;
         if *is_reopened {
             return Ok(tx.finish()?);
@@ -219,8 +226,8 @@ impl<T: Transport> Forwarder<T> {
         let Route { node, recipient, opened_at, .. } = *route;
         let stream =
             OutgoingStream { id, reader: self.reader, recipient, opened_at, reserved: VecDeque::new() };
-        let attaches = id != 0 && self.shared.attached.incoming.lock().is_some();
-        let registration = attaches.then(|| self.shared.attached.open_outgoing(node, stream));
+        let attaches = id != 0 && self.context.attached.incoming.lock().is_some();
+        let registration = attaches.then(|| self.context.attached.open_outgoing(node, stream));
         let window = Mutex::default();
         let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);
         tokio::pin!(acknowledging);
@@ -248,23 +255,23 @@ impl<T: Transport> Forwarder<T> {
         let mut queues = Merge::front(route.readers());
         let mut runs = 0;
         let mut last_run = None;
-        let clock_lead = self.shared.message_clock.lead_of(&route.node);
+        let clock_lead = self.context.message_clock.lead_of(&route.node);
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
-            let reserved_until = route.reserved_until(&self.shared);
+            let reserved_until = route.reserved_until(&self.context);
             let entries = match has_room && reserved_until.is_none() {
-                true => queues.read(&self.shared.store, BATCH_BYTES).await?,
+                true => queues.read(&self.context.store, BATCH_BYTES).await?,
                 false => Vec::new(),
             };
             // Entries are dated by the clock that the peer had when the stream began.
-            let is_same_clock = self.shared.message_clock.lead_of(&route.node) == clock_lead
+            let is_same_clock = self.context.message_clock.lead_of(&route.node) == clock_lead
                 && !(route.has_stale_clock && route.opened_at.elapsed() > STALE_CLOCK_TIMEOUT);
-            let is_current = is_same_clock && route.is_current(&self.shared.store.ledger());
-            if rights.refresh(&self.shared, self.reader).is_err() || !is_current {
+            let is_current = is_same_clock && route.is_current(&self.context.store.ledger());
+            if rights.refresh(&self.context, self.reader).is_err() || !is_current {
                 break;
             }
             if !entries.is_empty() {
-                let messages_max = self.shared.messages_before_barrier(self.reader);
+                let messages_max = self.forwarding.barriers.messages_before_barrier(self.reader);
                 let within_limit = entries.iter().take_while(|entry| {
                     runs += usize::from(last_run.replace(entry.run) != Some(entry.run));
                     runs <= STREAM_RUNS_MAX
@@ -295,7 +302,7 @@ impl<T: Transport> Forwarder<T> {
         window: &Mutex<Window>,
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
-        let prepared = route.prepare(&self.shared, rights, entries);
+        let prepared = route.prepare(&self.context, rights, entries);
         let ends = route.ends(entries);
         if prepared.is_empty() {
             // Skipped entries leave their queues together with the entries before them.
@@ -310,8 +317,8 @@ impl<T: Transport> Forwarder<T> {
         let sent = expires.then(|| route.opened_at.elapsed());
         let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
-        if self.shared.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
-            batch = self.shared.store.blocking(|_| Ok(batch.deflate())).await?;
+        if self.context.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
+            batch = self.context.store.blocking(|_| Ok(batch.deflate())).await?;
         }
         window.lock().push(InFlight {
             ends,
@@ -320,7 +327,7 @@ impl<T: Transport> Forwarder<T> {
             first_stored_at: first.stored_at,
             last_stored_at: last.stored_at,
         });
-        self.shared.metrics.forwarded_bytes.inc_by(batch.len() as u64);
+        self.context.metrics.forwarded_bytes.inc_by(batch.len() as u64);
         for frame in batch.into_frames(sent)? {
             tx.send(frame).await?;
         }
@@ -337,7 +344,7 @@ impl<T: Transport> Forwarder<T> {
             let batches = self.read_stored(route, &frame).await?;
             let latency =
                 window.lock().batches.front().map_or(Duration::ZERO, |batch| batch.sent_at.elapsed());
-            self.shared.store.ledger().record_latency(self.reader, latency);
+            self.context.store.ledger().record_latency(self.reader, latency);
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
             self.release(route, &ends, next_stored_at);
             self.signal.notify_one();
@@ -349,23 +356,23 @@ impl<T: Transport> Forwarder<T> {
     async fn read_stored(&self, route: &Route, frame: &Frame) -> Result<u64, SessionError> {
         let wire::DurableStored { batches, adoptions, .. } = frame.header()?;
         if let Some(tally) = Tally::from_bytes(frame.payload()).filter(|_| route.open.predecessor == 0) {
-            self.shared.store.ledger().set_tally(self.reader, tally);
+            self.context.store.ledger().set_tally(self.reader, tally);
         }
         if adoptions > 0 {
-            self.shared.await_adoptions(&route.node, adoptions).await;
+            self.forwarding.registry.adoptions().applied(&route.node, adoptions).await;
         }
         Ok(batches)
     }
 
     fn release(&self, route: &Route, ends: &Ends, next_stored_at: u64) {
-        self.shared.metrics.forwarded.inc_by(route.release(&self.shared.store, ends, next_stored_at));
-        self.shared.store.ledger().prune_inherited(self.reader);
+        self.context.metrics.forwarded.inc_by(route.release(&self.context.store, ends, next_stored_at));
+        self.context.store.ledger().prune_inherited(self.reader);
     }
 }
 
 impl<T> Drop for Forwarder<T> {
     fn drop(&mut self) {
-        self.shared.store.detach(self.reader, &self.signal);
+        self.context.store.detach(self.reader, &self.signal);
     }
 }
 

@@ -8,17 +8,19 @@
 //! [version](adoption_versions) of the directives that concern it, and the publisher waits until its own table has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::NodeId;
 use macula_proto::wire::{DurableAction, DurableOrder};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::directives::directive;
 use super::table::{OwnAdoptions, Table};
 use crate::DropReason;
-use crate::service::Shared;
+use crate::context::DeliveryContext;
 use crate::store::{Destination, Ledger, Reader, ReaderId, node_key};
 
 /// How long a forwarder waits for the directives that a proxy has reported.
@@ -55,7 +57,7 @@ impl Table {
 
 /// Returns a version for each node, by [key](node_key), that grows with each ADOPT directive by or about it. It is the sum
 /// of their numbers.
-pub(crate) fn adoption_versions(table: &Table) -> BTreeMap<u64, u64> {
+fn adoption_versions(table: &Table) -> BTreeMap<u64, u64> {
     let mut versions = BTreeMap::<u64, u64>::new();
     for issuer in table.iter().map(|announcement| node_key(announcement.owner.as_bytes())) {
         for (adopted, number) in table.adoptions_of(issuer) {
@@ -68,35 +70,27 @@ pub(crate) fn adoption_versions(table: &Table) -> BTreeMap<u64, u64> {
     versions
 }
 
-impl Shared {
-    /// Schedules a directive about `proxy` for the next definition of this node's proxy.
-    pub(crate) fn adopt(&self, proxy: NodeId) {
-        let mut table = self.table.lock();
-        if table.get(&proxy).is_some() {
-            table.adoptions.pending.insert(proxy);
-        }
-    }
+/// Applies the ADOPT directives of all nodes to this node's backlogs.
+pub(crate) struct Adoptions {
+    context: Arc<DeliveryContext>,
+    /// The [`adoption_versions`] of the directives that have been applied.
+    versions: watch::Sender<BTreeMap<u64, u64>>,
+}
 
-    /// Like [`adopt`](Self::adopt), but renews an earlier directive even if the proxy has gained no pattern since.
-    pub(crate) fn renew_adoption(&self, proxy: NodeId) {
-        self.table.lock().adoptions.current.remove(&proxy);
-        self.adopt(proxy);
-    }
-
-    /// Returns the lowest number that this node's next directive can have.
-    pub(crate) fn next_adoption(&self) -> u64 {
-        self.table.lock().get(&self.me).map_or(0, |own| own.list.version).saturating_add(1)
+impl Adoptions {
+    pub(super) fn new(context: Arc<DeliveryContext>, table: &Table) -> Self {
+        Self { context, versions: watch::Sender::new(adoption_versions(table)) }
     }
 
     /// Returns the [version](adoption_versions) of the directives that concern this node.
-    pub(crate) fn own_adoption_version(&self) -> u64 {
-        self.adoption_versions.borrow().get(&node_key(self.me.as_bytes())).copied().unwrap_or(0)
+    pub(crate) fn own_version(&self) -> u64 {
+        self.versions.borrow().get(&node_key(self.context.me.as_bytes())).copied().unwrap_or(0)
     }
 
     /// Waits until this node has applied the directives whose [version](adoption_versions) `proxy` has reported.
-    pub(crate) async fn await_adoptions(&self, proxy: &NodeId, version: u64) {
+    pub(crate) async fn applied(&self, proxy: &NodeId, version: u64) {
         let key = node_key(proxy.as_bytes());
-        let mut versions = self.adoption_versions.subscribe();
+        let mut versions = self.versions.subscribe();
         let applied = versions.wait_for(|versions| versions.get(&key).copied().unwrap_or(0) >= version);
         if timeout(DIRECTIVES_TIMEOUT, applied).await.is_err() {
             tracing::debug!(peer = %proxy.short(), "stopped waiting for the moves of a gateway's sessions");
@@ -107,20 +101,21 @@ impl Shared {
     pub(super) fn inherit_backlogs(&self, table: &Table, ledger: &mut Ledger, proxies: &[ReaderId]) {
         // A session may have moved several times, so all searches precede the first change.
         let found: Vec<_> =
-            proxies.iter().map(|heir| (*heir, new_sources(table, ledger, self.me, *heir))).collect();
+            proxies.iter().map(|heir| (*heir, new_sources(table, ledger, self.context.me, *heir))).collect();
         for (heir, sources) in found {
             for source in sources {
-                inherit(ledger, self.me, heir, source);
+                inherit(ledger, self.context.me, heir, source);
             }
             ledger.change_destination(heir, |destination| {
-                let numbers = table.adoptions_of(owner_key(destination, self.me)).map(|(_, number)| number);
+                let numbers =
+                    table.adoptions_of(owner_key(destination, self.context.me)).map(|(_, number)| number);
                 destination.adopted_through = numbers.fold(destination.adopted_through, u64::max);
             });
-            self.store.wake_reader(heir);
+            self.context.store.wake_reader(heir);
         }
         let versions = adoption_versions(table);
-        if *self.adoption_versions.borrow() != versions {
-            self.adoption_versions.send_replace(versions);
+        if *self.versions.borrow() != versions {
+            self.versions.send_replace(versions);
         }
     }
 
@@ -141,9 +136,9 @@ impl Shared {
             return;
         };
         let tail = source.tail;
-        inherit(ledger, self.me, heir, moved);
+        inherit(ledger, self.context.me, heir, moved);
         ledger.advance(moved, tail, 0);
-        self.store.wake_reader(heir);
+        self.context.store.wake_reader(heir);
     }
 }
 

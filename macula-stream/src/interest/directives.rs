@@ -10,7 +10,7 @@ use macula_proto::{Forbidden, NodeId, report};
 
 use super::announcement::Announcement;
 use super::table::Table;
-use crate::service::Shared;
+use crate::context::DeliveryContext;
 use crate::store::{Destination, Ledger, node_key};
 
 /// Maximum number of directives in this node's list. A publisher that misses an evicted directive parks its backlog.
@@ -18,7 +18,7 @@ const OWN_DIRECTIVES_MAX: usize = 256;
 
 /// The directives in all lists, with their issuers, by the [key](node_key) of the subscribing node and the subscription.
 pub(super) struct Directives<'a> {
-    shared: &'a Shared,
+    context: &'a DeliveryContext,
     table: &'a Table,
     by_subject: BTreeMap<(u64, u64), Vec<(NodeId, DurableOrder)>>,
 }
@@ -45,8 +45,12 @@ pub(super) fn directive(action: DurableAction, owner: &NodeId, subscription: u64
 }
 
 /// Returns this node's current directives, followed by `new`, without those that are void or no longer fit.
-pub(super) fn own_directives(shared: &Shared, table: &Table, new: &[DurableOrder]) -> Vec<DurableOrder> {
-    let me = &shared.me;
+pub(super) fn own_directives(
+    context: &DeliveryContext,
+    table: &Table,
+    new: &[DurableOrder],
+) -> Vec<DurableOrder> {
+    let me = &context.me;
     let mut directives = table.get(me).map(|own| own.list.orders.clone()).unwrap_or_default();
     for directive in new {
         if directive.action() == DurableAction::Adopt {
@@ -57,7 +61,7 @@ pub(super) fn own_directives(shared: &Shared, table: &Table, new: &[DurableOrder
             directives.push(*directive);
         }
     }
-    directives.retain(|directive| !is_void(shared, table, directive));
+    directives.retain(|directive| !is_void(context, table, directive));
     // The directives that an operator has given about other nodes are the last to go.
     let me = node_key(me.as_bytes());
     let is_routine =
@@ -71,11 +75,11 @@ pub(super) fn own_directives(shared: &Shared, table: &Table, new: &[DurableOrder
 
 /// Returns whether a directive gives up the backlogs for a node that has returned or is forgotten. A node of an older
 /// release does not dispute the directive, so its issuer has to withdraw it.
-pub(super) fn is_void(shared: &Shared, table: &Table, directive: &DurableOrder) -> bool {
+pub(super) fn is_void(context: &DeliveryContext, table: &Table, directive: &DurableOrder) -> bool {
     matches!(directive.action(), DurableAction::Discard | DurableAction::Release)
         && table.by_key(directive.owner).is_none_or(|announcement| {
             announcement.list.version > directive.owner_version
-                || shared.liveness.is_present(&announcement.owner)
+                || context.liveness.is_present(&announcement.owner)
         })
 }
 
@@ -92,7 +96,7 @@ pub(super) fn new_directives(table: &Table, announcement: &Announcement) -> Vec<
 }
 
 impl<'a> Directives<'a> {
-    pub(super) fn of(shared: &'a Shared, table: &'a Table) -> Self {
+    pub(super) fn of(context: &'a DeliveryContext, table: &'a Table) -> Self {
         let mut by_subject: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for announcement in table.iter() {
             for directive in &announcement.list.orders {
@@ -102,7 +106,7 @@ impl<'a> Directives<'a> {
                     .push((announcement.owner, *directive));
             }
         }
-        Self { shared, table, by_subject }
+        Self { context, table, by_subject }
     }
 
     /// Evaluates the directives about a subscription that has the realm and the name of `destination`.
@@ -118,7 +122,7 @@ impl<'a> Directives<'a> {
             }
             let is_current = version <= directive.owner_version;
             match directive.action() {
-                DurableAction::Release if *issuer != self.shared.me => verdict.is_released |= is_current,
+                DurableAction::Release if *issuer != self.context.me => verdict.is_released |= is_current,
                 DurableAction::Discard | DurableAction::Release => verdict.is_discarded |= is_current,
                 _ if directive.subscription == 0 => {}
                 DurableAction::Delete => verdict.is_deleted = true,
@@ -159,17 +163,17 @@ impl<'a> Directives<'a> {
             directive.action() == DurableAction::Move
                 && self.assignment(owner, directive.subscription, destination, issuer).is_some()
         };
-        if issuer == owner || issuer == self.shared.me || is_assigned() {
+        if issuer == owner || issuer == self.context.me || is_assigned() {
             return Ok(());
         }
-        self.shared.authorizer.check_issuer(issuer, directive.action(), destination)
+        self.context.authorizer.check_issuer(issuer, directive.action(), destination)
     }
 
     /// Logs each of the `new` directives that concerns a backlog of this node, as a change or as a refusal.
     pub(super) fn report(&self, ledger: &Ledger, new: &[(NodeId, DurableOrder)]) {
         let mut subjects = BTreeMap::new();
         for (_, reader) in ledger.readers() {
-            let owner = reader.destination.remote_owner().unwrap_or(self.shared.me);
+            let owner = reader.destination.remote_owner().unwrap_or(self.context.me);
             for subscription in [reader.destination.subscription, 0] {
                 subjects.insert((node_key(owner.as_bytes()), subscription), (owner, &reader.destination));
             }
@@ -179,14 +183,14 @@ impl<'a> Directives<'a> {
                 continue;
             };
             if let Err(forbidden) = self.check(*issuer, directive, *owner, destination) {
-                self.shared.gate.refused(&forbidden);
+                self.context.gate.refused(&forbidden);
                 continue;
             }
             let action =
                 directive.action().as_str_name().trim_start_matches("DURABLE_ACTION_").to_lowercase();
             let name = if directive.subscription == 0 { "*" } else { &destination.definition.name };
             report!(
-                self.shared.events,
+                self.context.events,
                 Info,
                 "durable_changed",
                 "another node changed a durable subscription",
@@ -203,15 +207,5 @@ impl Verdict {
     /// Returns whether the subscription gets no more messages, even if its node returns.
     pub(super) const fn has_ended(&self) -> bool {
         self.is_deleted || self.is_stopped || self.moved_to.is_some()
-    }
-}
-
-impl Shared {
-    /// Returns whether this node has moved a subscription of `node` to its own subscription `successor`.
-    pub(crate) fn has_succeeded(&self, node: &NodeId, successor: u64) -> bool {
-        let table = self.table.lock();
-        let mut directives = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
-        directives
-            .any(|directive| directive.owner == node_key(node.as_bytes()) && directive.successor == successor)
     }
 }

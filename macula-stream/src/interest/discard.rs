@@ -5,7 +5,7 @@ use macula_proto::{Name, NodeId, Realm};
 
 use super::announcement::Announcement;
 use super::directives::directive;
-use crate::service::Shared;
+use super::registry::Registry;
 use crate::store::{Destination, ReaderId};
 use crate::{DropReason, DurableError};
 
@@ -17,7 +17,7 @@ pub(crate) enum Reach {
     Everywhere,
 }
 
-impl Shared {
+impl Registry {
     /// Drops this node's backlogs for one subscription of `owner`, or for all of them. If `owner` is absent, also tells
     /// the other nodes. Returns the number of messages that this node has dropped, and the new announcement.
     pub(crate) fn discard(
@@ -34,7 +34,10 @@ impl Shared {
             found.retain(|(_, destination)| !destination.is_local());
             // A gateway that has lost its disk has a new subscription beside the parked one.
             let is_lost_proxy = |(_, it): &(ReaderId, &Destination)| it.is_closed && it.definition.is_proxy();
-            if subscription.is_some() && self.liveness.is_present(&owner) && found.iter().any(is_lost_proxy) {
+            if subscription.is_some()
+                && self.context.liveness.is_present(&owner)
+                && found.iter().any(is_lost_proxy)
+            {
                 found.retain(is_lost_proxy);
             }
             if let Some((_, name)) = subscription.filter(|_| found.is_empty()) {
@@ -47,7 +50,7 @@ impl Shared {
             };
             let owner_version = table.get(&owner).map_or(0, |announcement| announcement.list.version);
             let give_up = |id| DurableOrder { owner_version, ..directive(action, &owner, id) };
-            let is_absent = owner != self.me && !self.liveness.is_present(&owner);
+            let is_absent = owner != self.context.me && !self.context.liveness.is_present(&owner);
             let mut directives = Vec::from_iter((is_absent && subscription.is_none()).then(|| give_up(0)));
             for (_, destination) in &found {
                 if destination.is_closed && reach == Reach::Everywhere {
@@ -63,7 +66,7 @@ impl Shared {
             for (id, is_closed) in readers {
                 messages += ledger.drop_all(id, DropReason::Deleted);
                 if is_closed {
-                    self.remove(ledger, id, DropReason::Deleted);
+                    self.context.remove(ledger, id, DropReason::Deleted);
                 }
             }
             Ok((messages, self.issue(table, ledger, &directives)?))

@@ -16,7 +16,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -30,12 +29,15 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announcement::Announcement;
-use super::registry::Accepted;
+use super::registry::{Accepted, Registry};
 use super::table::{BUCKETS, Buckets, Table, TableView, Versions};
 use crate::boundary::Side;
+use crate::context::DeliveryContext;
 use crate::forward::SessionError;
-use crate::service::Shared;
 use crate::timeline::CONFIRMATION_DELAY_MAX;
+use crate::unclaimed::UnclaimedQueues;
+use crate::unrouted::Unrouted;
+use crate::visibility::Visibility;
 
 /// How long to wait for peers to acknowledge this node's own announcement.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,10 +56,19 @@ const RECEIVE_BYTES: usize = 512 * 1024;
 /// Number of announcements above which the hashes of the buckets are shorter than two lists of versions.
 const UNBUCKETED_MAX: usize = 16;
 
+/// The parts of the service whose state the exchanges report or change.
+pub(crate) struct GossipSources {
+    pub(crate) context: Arc<DeliveryContext>,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) unrouted: Arc<Unrouted>,
+    pub(crate) unclaimed: Arc<UnclaimedQueues>,
+    pub(crate) visibility: Arc<dyn Visibility>,
+}
+
 #[derive(Clone)]
 pub(crate) struct Gossip<T: Transport> {
     transport: T,
-    shared: Arc<Shared>,
+    sources: Arc<GossipSources>,
     state: Arc<State>,
 }
 
@@ -87,14 +98,18 @@ enum FirstComparison {
 }
 
 impl<T: Transport> Gossip<T> {
-    pub(crate) fn new(transport: T, shared: Arc<Shared>) -> Self {
+    pub(crate) fn new(transport: T, sources: GossipSources) -> Self {
         let state = State {
             peers: Mutex::default(),
             wake: Notify::new(),
             first_comparison: watch::Sender::new(FirstComparison::NoPeer),
             pushes: Arc::new(Semaphore::new(PUSHES_MAX)),
         };
-        Self { transport, shared, state: Arc::new(state) }
+        Self { transport, sources: Arc::new(sources), state: Arc::new(state) }
+    }
+
+    pub(crate) fn visibility(&self) -> &dyn Visibility {
+        &*self.sources.visibility
     }
 
     pub(crate) fn has_peers(&self) -> bool {
@@ -106,16 +121,16 @@ impl<T: Transport> Gossip<T> {
             PeerEvent::Up(peer) => {
                 let is_capable = peer.capabilities.contains(Capabilities::DURABLE);
                 if is_capable {
-                    self.shared.unrouted.on_peer();
+                    self.sources.unrouted.on_peer();
                 }
                 let is_first = is_capable && self.advance(FirstComparison::NoPeer, FirstComparison::Running);
                 // Compare with the first capable peer, and with later ones only if the table is not empty. In
                 // a mesh without durable subscriptions, each node therefore sends only one digest.
                 // A new node in the same scope always needs one.
                 let may_be_awaited =
-                    self.shared.unrouted.is_active() || self.shared.matcher.boundary.0.is_some();
-                let needs_comparison =
-                    is_capable && (is_first || may_be_awaited || !self.shared.table.lock().is_empty());
+                    self.sources.unrouted.is_active() || self.sources.context.matcher.boundary.0.is_some();
+                let needs_comparison = is_capable
+                    && (is_first || may_be_awaited || !self.sources.registry.table.lock().is_empty());
                 let mut peers = self.state.peers.lock();
                 let known = peers.get(&peer.id);
                 let is_comparing = known.is_some_and(|known| known.is_comparing);
@@ -134,7 +149,7 @@ impl<T: Transport> Gossip<T> {
                 self.state.wake.notify_one();
             }
             PeerEvent::Down { id, .. } => {
-                self.shared.message_clock.forget(id);
+                self.sources.context.message_clock.forget(id);
                 let removed = self.state.peers.lock().remove(id);
                 if removed.is_some_and(|peer| peer.needs_comparison) {
                     self.advance(FirstComparison::Running, FirstComparison::NoPeer);
@@ -193,8 +208,8 @@ impl<T: Transport> Gossip<T> {
                 Ok(Ok(())) => {
                     self.state.first_comparison.send_replace(FirstComparison::Done);
                     // The peer cannot tell that the time in the digest was held up, and may have adopted it.
-                    let is_stale =
-                        begun.elapsed() > CONFIRMATION_DELAY_MAX && self.shared.message_clock.reference() > 0;
+                    let is_stale = begun.elapsed() > CONFIRMATION_DELAY_MAX
+                        && self.sources.context.message_clock.reference() > 0;
                     if !is_stale || repeats == SLOW_REPEATS_MAX {
                         break;
                     }
@@ -222,12 +237,12 @@ impl<T: Transport> Gossip<T> {
 
     async fn compare(&self, id: NodeId) -> Result<(), SessionError> {
         let header = wire::DurableDigest {
-            unix_ms: self.shared.message_clock.reference(),
-            is_restored: self.shared.collection_secs.load(Relaxed) > 0,
-            uncertainty: self.shared.unrouted.uncertainty(),
+            unix_ms: self.sources.context.message_clock.reference(),
+            is_restored: self.sources.unclaimed.keeps_all(),
+            uncertainty: self.sources.unrouted.uncertainty(),
             ..Default::default()
         };
-        let opening = opening(&self.view(&self.shared.table.lock(), id), header)?;
+        let opening = opening(&self.view(&self.sources.registry.table.lock(), id), header)?;
         let (mut tx, mut rx) = self.transport.stream(id, opening).await?;
         let Some(theirs) = rx.recv().await? else {
             self.on_compared(id, header.uncertainty, 0);
@@ -235,7 +250,7 @@ impl<T: Transport> Gossip<T> {
         };
         let buckets = covered_buckets(&theirs);
         let (newer, ours) = {
-            let table = self.shared.table.lock();
+            let table = self.sources.registry.table.lock();
             let view = self.view(&table, id);
             (view.newer_than(&versions(&theirs)?, buckets), digest(&view, buckets, 0)?)
         };
@@ -250,14 +265,16 @@ impl<T: Transport> Gossip<T> {
 
     /// Returns the announcements that are hidden neither from this node nor from `peer`.
     fn view<'t>(&self, table: &'t Table, peer: NodeId) -> TableView<'t> {
-        let visibility = &self.shared.visibility;
-        table.view(|owner| ![peer, self.shared.me].iter().any(|node| visibility.is_hidden_from(owner, node)))
+        let visibility = &self.sources.visibility;
+        table.view(|owner| {
+            ![peer, self.sources.context.me].iter().any(|node| visibility.is_hidden_from(owner, node))
+        })
     }
 
     /// Records a comparison in which this node and `peer` have stated these uncertainties.
     fn on_compared(&self, peer: NodeId, ours: u32, theirs: u32) {
-        self.shared.unrouted.on_compared(peer, theirs);
-        if theirs > 0 && ours != self.shared.unrouted.uncertainty() {
+        self.sources.unrouted.on_compared(peer, theirs);
+        if theirs > 0 && ours != self.sources.unrouted.uncertainty() {
             self.request_comparison(peer);
         }
     }
@@ -276,21 +293,21 @@ impl<T: Transport> Gossip<T> {
                 if lacks_base {
                     boxed(self.compare(from)).await?;
                 }
-                let awaited = self.shared.matcher.boundary.side_of(&from);
+                let awaited = self.sources.context.matcher.boundary.side_of(&from);
                 let _ = timeout(FORWARD_TIMEOUT, self.spread(news, Some(from), awaited)).await;
                 return Ok(tx.finish()?);
             }
             let theirs: wire::DurableDigest = first.header()?;
-            let clock = &self.shared.message_clock;
+            let clock = &self.sources.context.message_clock;
             clock.observe(from, clock.read_digest(theirs.unix_ms));
             if theirs.is_restored {
-                self.shared.store.ledger().restored_peers.insert(from);
+                self.sources.context.store.ledger().restored_peers.insert(from);
             }
-            let uncertainty = self.shared.unrouted.uncertainty();
+            let uncertainty = self.sources.unrouted.uncertainty();
             // The end of the stream would state an uncertainty of zero.
-            if uncertainty > 0 || theirs.sum != self.view(&self.shared.table.lock(), from).sum() {
+            if uncertainty > 0 || theirs.sum != self.view(&self.sources.registry.table.lock(), from).sum() {
                 let (buckets, ours) = {
-                    let table = self.shared.table.lock();
+                    let table = self.sources.registry.table.lock();
                     let view = self.view(&table, from);
                     let buckets = differing_buckets(&view, &first);
                     (buckets, digest(&view, buckets, uncertainty)?)
@@ -299,7 +316,7 @@ impl<T: Transport> Gossip<T> {
                 let (accepted, theirs) = self.receive(None, rx).await?;
                 self.push_to_peers(accepted.news, Some(from));
                 let theirs = theirs.ok_or(SessionError::Protocol)?;
-                let newer = self.view(&self.shared.table.lock(), from).newer_than(&theirs, buckets);
+                let newer = self.view(&self.sources.registry.table.lock(), from).newer_than(&theirs, buckets);
                 send(tx, &newer).await?;
             }
             self.on_compared(from, uncertainty, theirs.uncertainty);
@@ -319,9 +336,9 @@ impl<T: Transport> Gossip<T> {
         let mut lacks_base = false;
         let mut accept = |received: Vec<_>| {
             if !received.is_empty() {
-                self.shared.unrouted.persist(&mut self.shared.store.ledger());
+                self.sources.unrouted.persist(&mut self.sources.context.store.ledger());
             }
-            let accepted = self.shared.accept(received);
+            let accepted = self.sources.registry.accept(received);
             lacks_base |= accepted.lacks_base;
             news.extend(accepted.news.into_iter().map(|new| (new.owner, new)));
         };
@@ -372,7 +389,7 @@ impl<T: Transport> Gossip<T> {
         awaited: Side,
     ) {
         let begun = Instant::now();
-        let scope = self.shared.matcher.boundary.0.as_ref().filter(|_| awaited == Side::Scope);
+        let scope = self.sources.context.matcher.boundary.0.as_ref().filter(|_| awaited == Side::Scope);
         for (id, push) in self.push_to_peers(announcements, source) {
             let time_limit = match scope.filter(|scope| !scope.has_member(&id)) {
                 None => SPREAD_TIMEOUT,
@@ -403,7 +420,7 @@ impl<T: Transport> Gossip<T> {
         drop(peers);
         let mut pushes = Vec::new();
         for id in targets {
-            let is_visible = |it: &Announcement| !self.shared.visibility.is_hidden_from(&it.owner, &id);
+            let is_visible = |it: &Announcement| !self.sources.visibility.is_hidden_from(&it.owner, &id);
             let announcements = match announcements.iter().filter(|it| is_visible(it)).count() {
                 0 => continue,
                 count if count == announcements.len() => announcements.clone(),
@@ -426,7 +443,7 @@ impl<T: Transport> Gossip<T> {
             }));
             if !is_overdue
                 && self.transport.silent_for(&id).is_none()
-                && !self.shared.liveness.is_suspect(&id)
+                && !self.sources.context.liveness.is_suspect(&id)
             {
                 pushes.push((id, push));
             }

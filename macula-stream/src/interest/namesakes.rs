@@ -4,11 +4,13 @@
 //! subscriptions during an outage, so only a node that this one has never met counts as its predecessor.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use macula_proto::{Name, NodeId, Realm, report};
 
 use super::announcement::Announcement;
-use crate::service::Shared;
+use super::assignment::Assignments;
+use super::registry::Registry;
 use crate::store::{Destination, Ledger};
 
 /// Time for which a predecessor must be absent. A node that has just joined learns the lists before the members.
@@ -17,8 +19,11 @@ const ABSENT_SECS_MIN: u64 = 10;
 /// Time for which members may still report a predecessor as alive, if it was rebuilt quickly.
 const STALE_LIVENESS_SECS: u64 = 60;
 
-/// The history of each other node with this node's name.
-pub(crate) struct Namesakes(BTreeMap<NodeId, Presence>);
+/// The other nodes with this node's name.
+pub(crate) struct Namesakes {
+    assignments: Arc<Assignments>,
+    history: BTreeMap<NodeId, Presence>,
+}
 
 #[derive(Clone, Copy, Default)]
 struct Presence {
@@ -30,26 +35,23 @@ struct Presence {
 
 impl Namesakes {
     /// Counts the namesakes from earlier runs as met, since their history is not stored.
-    pub(crate) fn at_start(shared: &Shared) -> Self {
+    pub(crate) fn at_start(assignments: Arc<Assignments>) -> Self {
         let met = Presence { present_secs: u64::MAX, absent_secs: 0 };
-        Self(shared.namesakes().into_iter().map(|node| (node, met)).collect())
+        let history = namesakes(&assignments.registry).into_iter().map(|node| (node, met)).collect();
+        Self { assignments, history }
     }
-}
 
-impl Shared {
     /// Takes over from absent nodes that have this node's name, for each subscription that both have. Returns the new
     /// announcement, if there is one. Must be called once a second, because it counts how long they have been absent.
-    pub(crate) fn succeed_namesakes(
-        &self,
-        Namesakes(history): &mut Namesakes,
-        has_peers: bool,
-    ) -> Option<Announcement> {
-        let namesakes = self.namesakes();
+    pub(crate) fn succeed(&mut self, has_peers: bool) -> Option<Announcement> {
+        let Self { assignments, history } = self;
+        let context = &assignments.registry.context;
+        let namesakes = namesakes(&assignments.registry);
         history.retain(|node, _| namesakes.contains(node));
         let mut announcement = None;
         for node in namesakes {
             let Presence { present_secs, absent_secs } = history.entry(node).or_default();
-            if self.liveness.is_present(&node) {
+            if context.liveness.is_present(&node) {
                 *present_secs = present_secs.saturating_add(1);
                 *absent_secs = 0;
                 continue;
@@ -58,12 +60,12 @@ impl Shared {
             if *present_secs > STALE_LIVENESS_SECS || *absent_secs < ABSENT_SECS_MIN {
                 continue;
             }
-            let recreated = recreated(&self.store.ledger(), node);
+            let recreated = recreated(&context.store.ledger(), node);
             for (realm, name) in recreated {
                 // If the policy forbids the move, the health check reports the backlog.
-                let Ok(Some(moved)) = self.take_over(&realm, node, &name) else { continue };
+                let Ok(Some(moved)) = assignments.take_over(&realm, node, &name) else { continue };
                 report!(
-                    self.events,
+                    context.events,
                     Info,
                     "durable_inherited",
                     "took over a durable subscription from an absent node with this node's name",
@@ -75,15 +77,13 @@ impl Shared {
         }
         announcement
     }
+}
 
-    fn namesakes(&self) -> Vec<NodeId> {
-        if !self.succeeds_namesakes {
-            return Vec::new();
-        }
-        let table = self.table.lock();
-        let namesakes = table.iter().filter(|it| it.owner != self.me && it.list.node_name == self.node_name);
-        namesakes.map(|announcement| announcement.owner).collect()
-    }
+fn namesakes(registry: &Registry) -> Vec<NodeId> {
+    let table = registry.table.lock();
+    let namesakes =
+        table.iter().filter(|it| it.owner != registry.context.me && it.list.node_name == registry.node_name);
+    namesakes.map(|announcement| announcement.owner).collect()
 }
 
 /// Returns the open subscriptions of `node` for which this node has one with the same name and patterns.

@@ -4,16 +4,18 @@
 //! the reader is *closed*: it gets no new messages, and forwards the old ones to a successor once there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Key, Name, NodeId, Realm, decode, wire};
 
+use super::adoption::Adoptions;
 use super::announcement::Announcement;
 use super::directives::{Directives, Verdict};
 use super::table::Table;
 use crate::DropReason;
-use crate::service::Shared;
+use crate::context::DeliveryContext;
 use crate::store::{Destination, Ledger, Reader, ReaderId, Successor};
 
 /// Reader count at which unauthorized subscriptions are no longer assigned a reader. Below this limit they are,
@@ -22,23 +24,31 @@ const FORBIDDEN_READERS_MAX: usize = 10_000;
 /// Maximum number of consecutive moves that a backlog follows.
 const MOVES_MAX: usize = 16;
 
-impl Shared {
+/// Keeps the readers consistent with the table.
+pub(super) struct Reconciler {
+    pub(super) context: Arc<DeliveryContext>,
+    pub(super) adoptions: Adoptions,
+}
+
+impl Reconciler {
     /// Updates the readers for the subscriptions of `owners`, and applies all directives.
     pub(super) fn reconcile(&self, table: &mut Table, ledger: &mut Ledger, owners: &[NodeId]) {
-        let directives = Directives::of(self, table);
+        let directives = Directives::of(&self.context, table);
         let is_own_proxy = |it: &Destination| it.is_local() && it.definition.is_proxy();
         let own_proxies = ledger.readers().filter(|(_, reader)| is_own_proxy(&reader.destination));
         let mut proxies: Vec<ReaderId> = own_proxies.map(|(id, _)| id).collect();
-        for announcement in owners.iter().filter(|owner| **owner != self.me).filter_map(|it| table.get(it)) {
+        for announcement in
+            owners.iter().filter(|owner| **owner != self.context.me).filter_map(|it| table.get(it))
+        {
             proxies.extend(self.follow(ledger, announcement, &announcement.list.entries, &directives));
         }
-        self.inherit_backlogs(table, ledger, &proxies);
+        self.adoptions.inherit_backlogs(table, ledger, &proxies);
         let own = self.apply_to_local(ledger, &directives);
         self.apply_to_remote(table, ledger, &directives);
         self.assign_successors(table, ledger, &directives);
         table.is_outdated |= own.has_ended() || own.is_discarded;
         table.is_disputed |= own.is_discarded;
-        self.needs_forwarder.notify_one();
+        self.context.needs_forwarder.notify_one();
     }
 
     /// Like [`reconcile`](Self::reconcile), after `owner` has only added subscriptions to the `known` ones.
@@ -54,9 +64,9 @@ impl Shared {
         if ledger.readers().any(|(_, reader)| is_affected(&reader.destination)) {
             return self.reconcile(table, ledger, &[owner]);
         }
-        if let Some(announcement) = table.get(&owner).filter(|_| owner != self.me) {
+        if let Some(announcement) = table.get(&owner).filter(|_| owner != self.context.me) {
             let added = announcement.list.entries.get(known..).unwrap_or_default();
-            self.follow(ledger, announcement, added, &Directives::of(self, table));
+            self.follow(ledger, announcement, added, &Directives::of(&self.context, table));
         }
     }
 
@@ -91,7 +101,7 @@ impl Shared {
             }
             // At the reader limit, skip a forbidden subscription. It is reconsidered when the policy changes.
             let is_skipped = ledger.readers().len() >= FORBIDDEN_READERS_MAX
-                && self.authorizer.check_subscription(&destination).is_err();
+                && self.context.authorizer.check_subscription(&destination).is_err();
             if !is_skipped && !directives.verdict(owner, entry.id, &destination).has_ended() {
                 let is_proxy = destination.definition.is_proxy();
                 let id = ledger.add_reader(destination);
@@ -104,8 +114,9 @@ impl Shared {
 
     /// Returns the subscription that an entry describes, if it is in one of this node's realms.
     fn unseal(&self, owner: NodeId, entry: &wire::DurableListEntry) -> Option<Destination> {
-        let realm = Realm::from_wire(&entry.realm).ok().filter(|realm| self.realms.contains(realm))?;
-        let definition = self.gate.unseal(&realm, &Key::from(owner), &entry.definition)?;
+        let realm =
+            Realm::from_wire(&entry.realm).ok().filter(|realm| self.context.realms.contains(realm))?;
+        let definition = self.context.gate.unseal(&realm, &Key::from(owner), &entry.definition)?;
         let definition: wire::DurableDefinition = decode(definition).ok()?;
         definition.name.parse::<Name>().ok()?;
         Some(Destination {
@@ -123,7 +134,10 @@ impl Shared {
         let local = ledger.readers().filter(|(_, reader)| reader.destination.is_local());
         let verdicts: Vec<(ReaderId, Verdict)> = local
             .map(|(id, reader)| {
-                (id, directives.verdict(self.me, reader.destination.subscription, &reader.destination))
+                (
+                    id,
+                    directives.verdict(self.context.me, reader.destination.subscription, &reader.destination),
+                )
             })
             .collect();
         let mut found = Verdict::default();
@@ -133,11 +147,11 @@ impl Shared {
             if verdict.has_ended() {
                 // The reader joins the outbox, where the directive takes effect as on any publisher.
                 ledger.change_destination(id, |destination| {
-                    destination.owner = Bytes::copy_from_slice(self.me.as_bytes());
+                    destination.owner = Bytes::copy_from_slice(self.context.me.as_bytes());
                     destination.is_closed = true;
                     destination.user.clear();
                 });
-                self.store.wake_reader(id);
+                self.context.store.wake_reader(id);
             }
         }
         found
@@ -151,14 +165,14 @@ impl Shared {
             let Some(destination) = ledger.reader(id).map(|reader| &reader.destination) else { continue };
             let Some(owner) = destination.remote_owner() else { continue };
             let verdict = directives.verdict(owner, destination.subscription, destination);
-            let is_listed = (owner != self.me || destination.is_inherited())
+            let is_listed = (owner != self.context.me || destination.is_inherited())
                 && listed.contains(&(owner, destination.subscription));
             // Older releases delete a subscription by leaving it out.
             let is_implicitly_deleted = !is_listed
                 && !verdict.has_ended()
                 && table.get(&owner).is_some_and(|announcement| !announcement.list.is_explicit);
             if verdict.is_deleted || is_implicitly_deleted {
-                self.remove(ledger, id, DropReason::Deleted);
+                self.context.remove(ledger, id, DropReason::Deleted);
                 continue;
             }
             let is_closed = !is_listed || verdict.has_ended();
@@ -173,10 +187,10 @@ impl Shared {
                     destination.is_released = verdict.is_released;
                     destination.successor.take_if(|_| !is_closed);
                 });
-                self.store.wake_reader(id);
+                self.context.store.wake_reader(id);
             }
             if ledger.reader(id).is_some_and(Reader::is_obsolete) {
-                self.remove(ledger, id, DropReason::Deleted);
+                self.context.remove(ledger, id, DropReason::Deleted);
             }
         }
     }
@@ -188,7 +202,7 @@ impl Shared {
             .collect();
         for (id, successor) in successors {
             ledger.change_destination(id, |destination| destination.successor = successor);
-            self.merge_moved_backlog(ledger, id);
+            self.adoptions.merge_moved_backlog(ledger, id);
         }
     }
 
@@ -211,13 +225,13 @@ impl Shared {
         }
         let candidates = ledger.readers().filter_map(|(_, reader)| {
             let open = &reader.destination;
-            let node = open.remote_owner().unwrap_or(self.me);
+            let node = open.remote_owner().unwrap_or(self.context.me);
             let is_candidate = !open.is_closed
                 && !open.is_inherited()
                 && (!open.definition.is_proxy() || open.definition.keeps_unclaimed)
                 && open.definition.name == closed.definition.name
                 && open.realm == closed.realm
-                && (node == last.0 || self.authorizer.may_capture(node, open))
+                && (node == last.0 || self.context.authorizer.may_capture(node, open))
                 // An older release would mistake inherited entries for duplicates.
                 && table.get(&node).is_some_and(|announcement| announcement.list.is_explicit);
             is_candidate.then_some((node, open.subscription))

@@ -4,17 +4,22 @@
 //! subscriptions, the readers are derived from the announcement.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use macula_proto::wire::{self, DurableAction, DurableOrder};
-use macula_proto::{Key, Name, NodeId, Realm};
+use macula_proto::{Key, Name, NodeId, Realm, Signer, Verifier};
+use parking_lot::Mutex;
 use prost::Message as _;
 
+use super::adoption::Adoptions;
 use super::announcement::{Amendment, Announcement};
 use super::directives::{Directives, directive, is_void, new_directives, own_directives};
+use super::reconcile::Reconciler;
 use super::table::Table;
-use crate::service::Shared;
+use crate::access::added_patterns;
+use crate::context::DeliveryContext;
 use crate::store::{Destination, Ledger, ReaderId, node_key};
-use crate::{DropReason, DurableError, GATEWAY_SUBSCRIPTION};
+use crate::{DurableError, GATEWAY_SUBSCRIPTION};
 
 /// Number of a subscription's earlier patterns for which messages are still accepted.
 const FORMER_PATTERNS_MAX: usize = 256;
@@ -29,7 +34,34 @@ pub(super) struct Accepted {
     pub(super) lacks_base: bool,
 }
 
-impl Shared {
+/// The subscriptions of this node and of all others.
+pub(crate) struct Registry {
+    pub(crate) context: Arc<DeliveryContext>,
+    /// Must be locked before the ledger.
+    pub(crate) table: Mutex<Table>,
+    pub(super) node_name: String,
+    signer: Arc<dyn Signer>,
+    verifier: Arc<dyn Verifier>,
+    reconciler: Reconciler,
+}
+
+impl Registry {
+    pub(crate) fn load(
+        context: Arc<DeliveryContext>,
+        node_name: String,
+        signer: Arc<dyn Signer>,
+        verifier: Arc<dyn Verifier>,
+    ) -> Self {
+        let table = Table::load(&context.store.ledger());
+        let reconciler =
+            Reconciler { adoptions: Adoptions::new(context.clone(), &table), context: context.clone() };
+        Self { context, table: Mutex::new(table), node_name, signer, verifier, reconciler }
+    }
+
+    pub(crate) const fn adoptions(&self) -> &Adoptions {
+        &self.reconciler.adoptions
+    }
+
     /// Creates or updates a local subscription, of which the caller sets the definition and the options. Returns its
     /// reader, and the announcement unless the subscription is unchanged and already [confirmed](Self::confirm).
     pub(crate) fn define(
@@ -37,11 +69,11 @@ impl Shared {
         realm: &Realm,
         mut wanted: Destination,
     ) -> Result<(ReaderId, Option<Announcement>), DurableError> {
-        self.matcher.boundary.mark(realm, &mut wanted.definition);
-        if !self.realms.contains(realm) {
+        self.context.matcher.boundary.mark(realm, &mut wanted.definition);
+        if !self.context.realms.contains(realm) {
             return Err(DurableError::NotInRealm(realm.clone()));
         }
-        if self.is_volatile {
+        if self.context.is_volatile {
             return Err(DurableError::NoDataDirectory);
         }
         self.update(|table, ledger| {
@@ -59,16 +91,19 @@ impl Shared {
                 adopted_through: existing.map_or(0, |it| it.adopted_through),
                 ..wanted
             };
-            self.authorizer.check_patterns(realm, &destination, existing)?;
+            self.context.authorizer.check_patterns(realm, &destination, existing)?;
             let is_proxy = destination.definition.is_proxy();
             let gains_patterns = is_proxy && added_patterns(&destination, existing).next().is_some();
             let directives =
-                if is_proxy { table.due_adoptions(&self.me, gains_patterns) } else { Vec::new() };
+                if is_proxy { table.due_adoptions(&self.context.me, gains_patterns) } else { Vec::new() };
             if let Some(id) = known.filter(|_| existing == Some(&destination) && directives.is_empty()) {
                 if is_proxy {
                     table.confirm_adoptions(false);
                 }
-                return Ok((id, table.get(&self.me).filter(|_| table.unconfirmed.contains(&id)).cloned()));
+                return Ok((
+                    id,
+                    table.get(&self.context.me).filter(|_| table.unconfirmed.contains(&id)).cloned(),
+                ));
             }
             if let Some(failure) = ledger.failure() {
                 return Err(DurableError::Storage(failure.into()));
@@ -96,9 +131,9 @@ impl Shared {
             announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
             table.unconfirmed.insert(id);
             if let Some(known_entries) = known_entries {
-                self.reconcile_additions(table, ledger, self.me, known_entries);
+                self.reconciler.reconcile_additions(table, ledger, self.context.me, known_entries);
             } else if known.is_none() || !directives.is_empty() {
-                self.reconcile(table, ledger, &[]);
+                self.reconciler.reconcile(table, ledger, &[]);
             }
             Ok((id, announcement))
         })
@@ -106,7 +141,7 @@ impl Shared {
 
     /// Returns the current definition of the proxy's subscription, which is empty if it does not exist yet.
     pub(crate) fn proxy_definition(&self, realm: &Realm) -> wire::DurableDefinition {
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         let reader = find_subscription(&ledger, realm, GATEWAY_SUBSCRIPTION).and_then(|id| ledger.reader(id));
         let current = reader.map(|reader| reader.destination.definition.clone()).unwrap_or_default();
         wire::DurableDefinition {
@@ -120,12 +155,12 @@ impl Shared {
 
     /// Returns this node's subscriptions, except the proxy's.
     pub(crate) fn named_subscriptions(&self) -> Vec<Destination> {
-        local(&self.store.ledger()).filter(|it| !it.definition.is_proxy()).cloned().collect()
+        local(&self.context.store.ledger()).filter(|it| !it.definition.is_proxy()).cloned().collect()
     }
 
     /// Returns the reader of a local subscription.
     pub(crate) fn find_local(&self, realm: &Realm, name: &Name) -> Option<ReaderId> {
-        find_subscription(&self.store.ledger(), realm, name.as_str())
+        find_subscription(&self.context.store.ledger(), realm, name.as_str())
     }
 
     /// Records that a local subscription has been synced and announced.
@@ -145,8 +180,8 @@ impl Shared {
         self.update(|table, ledger| {
             let mut directives = Vec::new();
             for (_, destination) in self.named(ledger, realm, owner, name)? {
-                if owner != self.me {
-                    self.authorizer.check_issuer(self.me, action, destination)?;
+                if owner != self.context.me {
+                    self.context.authorizer.check_issuer(self.context.me, action, destination)?;
                 }
                 directives.push(directive(action, &owner, destination.subscription));
             }
@@ -154,67 +189,31 @@ impl Shared {
         })
     }
 
-    /// Moves a subscription of `owner` to the local subscription with the same name, which is created if necessary.
-    pub(crate) fn take_over(
-        &self,
-        realm: &Realm,
-        owner: NodeId,
-        name: &Name,
-    ) -> Result<Option<Announcement>, DurableError> {
-        self.check_successor(realm, owner, name)?;
-        let replaces_proxy = self.may_replace(realm, owner) && self.find_local(realm, name).is_some();
-        if name.as_str() == GATEWAY_SUBSCRIPTION && !replaces_proxy {
-            return self.adopt_lost_proxy(realm, owner, name);
+    /// Schedules a directive about `proxy` for the next definition of this node's proxy.
+    pub(crate) fn adopt(&self, proxy: NodeId) {
+        let mut table = self.table.lock();
+        if table.get(&proxy).is_some() {
+            table.adoptions.pending.insert(proxy);
         }
-        let found: Vec<Destination> = {
-            let ledger = self.store.ledger();
-            self.named(&ledger, realm, owner, name)?.into_iter().map(|(_, it)| it.clone()).collect()
-        };
-        let Some(newest) = found.last().filter(|_| owner != self.me) else { return Ok(None) };
-        if newest.definition.is_proxy() && !replaces_proxy {
-            return Err(DurableError::NotMovable);
-        }
-        let wanted = Destination {
-            definition: newest.definition.clone(),
-            expiry_secs: newest.expiry_secs,
-            ..Destination::default()
-        };
-        let id = match self.find_local(realm, name) {
-            Some(id) => id,
-            None => self.define(realm, wanted)?.0,
-        };
-        self.update(|table, ledger| {
-            let local = ledger.reader(id).ok_or_else(|| DurableError::NotFound(name.to_string()))?;
-            let successor = local.destination.subscription;
-            let moved = |it: &Destination| DurableOrder {
-                successor,
-                ..directive(DurableAction::Move, &owner, it.subscription)
-            };
-            self.issue(table, ledger, &found.iter().map(moved).collect::<Vec<_>>())
-        })
     }
 
-    /// Tells publishers to copy their backlogs for the proxy of `owner` to the local one. `owner` is absent, or is
-    /// this node before it lost its disk.
-    fn adopt_lost_proxy(
-        &self,
-        realm: &Realm,
-        owner: NodeId,
-        name: &Name,
-    ) -> Result<Option<Announcement>, DurableError> {
-        let has_sessions = !self.proxy_definition(realm).patterns.is_empty();
-        self.update(|table, ledger| {
-            self.named(ledger, realm, owner, name)?;
-            if !has_sessions || owner != self.me && self.liveness.is_present(&owner) {
-                return Err(DurableError::NotMovable);
-            }
-            let owner_version = table.get(&self.me).map_or(0, |own| own.list.version);
-            self.issue(
-                table,
-                ledger,
-                &[DurableOrder { owner_version, ..directive(DurableAction::Adopt, &owner, 0) }],
-            )
-        })
+    /// Like [`adopt`](Self::adopt), but renews an earlier directive even if the proxy has gained no pattern since.
+    pub(crate) fn renew_adoption(&self, proxy: NodeId) {
+        self.table.lock().adoptions.current.remove(&proxy);
+        self.adopt(proxy);
+    }
+
+    /// Returns the lowest number that this node's next directive can have.
+    pub(crate) fn next_adoption(&self) -> u64 {
+        self.table.lock().get(&self.context.me).map_or(0, |own| own.list.version).saturating_add(1)
+    }
+
+    /// Returns whether this node has moved a subscription of `node` to its own subscription `successor`.
+    pub(crate) fn has_succeeded(&self, node: &NodeId, successor: u64) -> bool {
+        let table = self.table.lock();
+        let mut directives = table.get(&self.context.me).into_iter().flat_map(|own| &own.list.orders);
+        directives
+            .any(|directive| directive.owner == node_key(node.as_bytes()) && directive.successor == successor)
     }
 
     /// Removes readers that have expired or are finished, and returns the new announcement if any was local.
@@ -230,10 +229,14 @@ impl Shared {
                 };
                 // An explicit directive lets the publishers drop their backlogs, which have expired with the subscription.
                 if destination.is_local() && destination.group.is_empty() {
-                    directives.push(directive(DurableAction::Delete, &self.me, destination.subscription));
+                    directives.push(directive(
+                        DurableAction::Delete,
+                        &self.context.me,
+                        destination.subscription,
+                    ));
                 }
                 let reason = destination.expiry_reason();
-                self.remove(ledger, *id, reason);
+                self.context.remove(ledger, *id, reason);
             }
             self.issue(table, ledger, &directives).ok()?
         })
@@ -245,7 +248,7 @@ impl Shared {
         ledger: &'a Ledger,
         owner: NodeId,
     ) -> impl Iterator<Item = (ReaderId, &'a Destination)> + use<'a> {
-        let me = self.me;
+        let me = self.context.me;
         let all = ledger.readers().map(|(id, reader)| (id, &reader.destination));
         all.filter(move |(_, destination)| destination.remote_owner().unwrap_or(me) == owner)
     }
@@ -273,13 +276,13 @@ impl Shared {
     ) -> Result<Option<Announcement>, DurableError> {
         let is_ended = |destination: &Destination| {
             let ends_own = |it: &DurableOrder| {
-                it.owner == node_key(self.me.as_bytes()) && it.action() != DurableAction::Assign
+                it.owner == node_key(self.context.me.as_bytes()) && it.action() != DurableAction::Assign
             };
             directives.iter().any(|it| ends_own(it) && it.subscription == destination.subscription)
         };
         let announcement = self.sign(table, local(ledger).filter(|it| !is_ended(it)), directives)?;
         announcement.iter().for_each(|announcement| table.insert(announcement.clone(), ledger));
-        self.reconcile(table, ledger, &[]);
+        self.reconciler.reconcile(table, ledger, &[]);
         Ok(announcement)
     }
 
@@ -306,7 +309,7 @@ impl Shared {
                 // Most announcements arrive from several peers, so skip signature verification for duplicates.
                 Some(parsed) if !self.table.lock().is_newer(&parsed) => {}
                 Some(parsed) if parsed.is_authentic(&*self.verifier) => verified.push(parsed),
-                _ => _ = self.metrics.malformed.inc(),
+                _ => _ = self.context.metrics.malformed.inc(),
             }
         }
         if verified.is_empty() {
@@ -330,20 +333,26 @@ impl Shared {
                 }
                 let earlier = table.get(&announcement.owner).filter(|earlier| announcement.amends(earlier));
                 common_entries = earlier.and_then(|earlier| announcement.common_entries(earlier));
-                if announcement.owner != self.me {
+                if announcement.owner != self.context.me {
                     directives.extend(new_directives(table, announcement));
                 }
                 table.insert(announcement.clone(), ledger);
                 // The local state predates this node's last announcement, so a newer one must be issued.
-                table.is_outdated |= announcement.owner == self.me;
-                announcement.owner != self.me
+                table.is_outdated |= announcement.owner == self.context.me;
+                announcement.owner != self.context.me
             });
             if !directives.is_empty() {
-                Directives::of(self, table).report(ledger, &directives);
+                Directives::of(&self.context, table).report(ledger, &directives);
             }
             match (&verified[..], common_entries.filter(|_| is_single)) {
-                ([only], Some(known)) => self.reconcile_additions(table, ledger, only.owner, known),
-                (all, _) => self.reconcile(table, ledger, &all.iter().map(|it| it.owner).collect::<Vec<_>>()),
+                ([only], Some(known)) => {
+                    self.reconciler.reconcile_additions(table, ledger, only.owner, known)
+                }
+                (all, _) => self.reconciler.reconcile(
+                    table,
+                    ledger,
+                    &all.iter().map(|it| it.owner).collect::<Vec<_>>(),
+                ),
             }
         });
         Accepted { news: verified, lacks_base }
@@ -355,16 +364,17 @@ impl Shared {
         let used: BTreeSet<NodeId> =
             ledger.readers().filter_map(|(_, reader)| reader.destination.remote_owner()).collect();
         table.retain(ledger, |owner| {
-            *owner == self.me || used.contains(owner) || self.liveness.is_present(owner)
+            *owner == self.context.me || used.contains(owner) || self.context.liveness.is_present(owner)
         });
     }
 
     /// Updates the absence time of offline subscribing nodes, and removes announcements that have expired.
     pub(crate) fn age_announcements(&self, secs: u64) {
-        let is_present = |owner: &NodeId| *owner == self.me || self.liveness.is_present(owner);
-        let forgotten = self.table.lock().age(secs, is_present, &mut self.store.ledger());
+        let is_present =
+            |owner: &NodeId| *owner == self.context.me || self.context.liveness.is_present(owner);
+        let forgotten = self.table.lock().age(secs, is_present, &mut self.context.store.ledger());
         if !forgotten.is_empty() {
-            self.update(|table, ledger| self.reconcile(table, ledger, &[]));
+            self.update(|table, ledger| self.reconciler.reconcile(table, ledger, &[]));
         }
     }
 
@@ -373,8 +383,8 @@ impl Shared {
     pub(crate) fn review_announcements(&self, has_new_keys: bool) -> Option<Announcement> {
         let is_current = {
             let table = self.table.lock();
-            let mut directives = table.get(&self.me).into_iter().flat_map(|own| &own.list.orders);
-            !table.is_outdated && !directives.any(|directive| is_void(self, &table, directive))
+            let mut directives = table.get(&self.context.me).into_iter().flat_map(|own| &own.list.orders);
+            !table.is_outdated && !directives.any(|directive| is_void(&self.context, &table, directive))
         };
         if is_current && !has_new_keys {
             return None;
@@ -382,34 +392,29 @@ impl Shared {
         self.update(|table, ledger| {
             if has_new_keys {
                 let owners: Vec<NodeId> = table.iter().map(|announcement| announcement.owner).collect();
-                self.reconcile(table, ledger, &owners);
+                self.reconciler.reconcile(table, ledger, &owners);
             }
             let announcement = self.announce(table, ledger)?;
-            self.reconcile(table, ledger, &[]);
+            self.reconciler.reconcile(table, ledger, &[]);
             Some(announcement)
         })
     }
 
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut Table, &mut Ledger) -> T) -> T {
         let mut table = self.table.lock();
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         let logged = ledger.logged();
         let result = change(&mut table, &mut ledger);
         if ledger.logged() != logged {
-            self.expire_discarded(&mut ledger);
+            self.context.expire_discarded(&mut ledger);
             match ledger.take_additions() {
-                Some(added) => self.matcher.add(&ledger, &added, &self.realms),
-                None => self.matcher.rebuild(&ledger, &self.realms),
+                Some(added) => self.context.matcher.add(&ledger, &added, &self.context.realms),
+                None => self.context.matcher.rebuild(&ledger, &self.context.realms),
             }
             ledger.request_sync();
-            self.store.wake_writer();
+            self.context.store.wake_writer();
         }
         result
-    }
-
-    pub(super) fn remove(&self, ledger: &mut Ledger, id: ReaderId, reason: DropReason) {
-        ledger.remove_reader(id, reason);
-        self.store.wake_reader(id);
     }
 
     /// Regenerates this node's announcement, and returns it if it changed.
@@ -431,8 +436,8 @@ impl Shared {
         let announced = subscriptions.filter(|destination| !destination.is_unannounced);
         let mut entries: Vec<_> = announced.map(|destination| self.list_entry(destination)).collect();
         macula_proto::sort::by_key(&mut entries, |entry| entry.id);
-        let current = table.get(&self.me).map(|current| &current.list);
-        let directives = own_directives(self, table, added_directives);
+        let current = table.get(&self.context.me).map(|current| &current.list);
+        let directives = own_directives(&self.context, table, added_directives);
         let is_unchanged = current.map_or(entries.is_empty() && directives.is_empty(), |current| {
             let mut listed: Vec<_> = current.entries.iter().collect();
             macula_proto::sort::by_key(&mut listed, |entry| entry.id);
@@ -460,7 +465,7 @@ impl Shared {
 
     /// Appends a subscription to this node's list. Returns `None` if the list must be rebuilt instead.
     fn amend(&self, table: &Table, added: &Destination) -> Option<Announcement> {
-        let current = table.get(&self.me).filter(|_| !table.is_outdated && !table.is_disputed)?;
+        let current = table.get(&self.context.me).filter(|_| !table.is_outdated && !table.is_disputed)?;
         current.extend(&*self.signer, self.next_version(Some(current.list.version)), self.list_entry(added))
     }
 
@@ -472,7 +477,7 @@ impl Shared {
             id: destination.subscription,
             realm: destination.realm.clone(),
             expiry_secs: destination.expiry_secs,
-            definition: self.gate.seal(&realm, &Key::from(self.me), definition),
+            definition: self.context.gate.seal(&realm, &Key::from(self.context.me), definition),
         }
     }
 
@@ -480,17 +485,8 @@ impl Shared {
         // A timestamp-based version lets a node that lost its disk supersede its old list without seeing it.
         // The random step keeps a restored node with a slow clock from reusing a version for a different list.
         let step = rand::random_range(1..=VERSION_STEP_MAX);
-        current.map_or(0, |version| version.saturating_add(step)).max(self.clock.unix().0).max(1)
+        current.map_or(0, |version| version.saturating_add(step)).max(self.context.clock.unix().0).max(1)
     }
-}
-
-/// Returns the patterns of `wanted` that the existing subscription lacks.
-pub(crate) fn added_patterns<'a>(
-    wanted: &'a Destination,
-    existing: Option<&'a Destination>,
-) -> impl Iterator<Item = &'a String> {
-    let kept: BTreeSet<&String> = existing.iter().flat_map(|it| &it.definition.patterns).collect();
-    wanted.definition.patterns.iter().filter(move |pattern| !kept.contains(pattern))
 }
 
 /// Returns the earlier patterns of a subscription whose patterns become `new`, most recent first.

@@ -3,20 +3,23 @@
 //! The new board does not know those clients, and some may sleep for days. For as long as their messages would have waited
 //! for the old board, it therefore announces that board's patterns too, and keeps all messages [unclaimed](crate::unclaimed).
 
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::wire::DurableAction;
 use macula_proto::{Access, Action, NodeId, Realm};
 use macula_pubsub::Pattern;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::announcement::Announcement;
-use super::assignment::Assignment;
-use super::registry::find_subscription;
+use super::assignment::{Assignment, Assignments};
+use super::registry::{Registry, find_subscription};
+use crate::context::DeliveryContext;
 use crate::names::GATEWAY_SUBSCRIPTION;
-use crate::service::Shared;
 use crate::store::{Destination, ReaderId, node_key};
-use crate::unclaimed;
+use crate::unclaimed::{self, UnclaimedQueues};
 
 /// Maximum time for which publishers wait until a new board is assigned its predecessor's backlog. It may instead be a
 /// further gateway of its scope.
@@ -27,11 +30,75 @@ const HOLD_TIMEOUT: Duration = Duration::from_mins(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Shared {
+/// Returns the old and the new board of each replacement in which a node takes part.
+type ReplacementLookup = Box<dyn Fn(&NodeId) -> Vec<(NodeId, NodeId)> + Send + Sync>;
+
+/// This node's part in the replacement of boards, as a new board, an old one or a publisher.
+pub(crate) struct Replacement {
+    context: Arc<DeliveryContext>,
+    registry: Arc<Registry>,
+    assignments: Arc<Assignments>,
+    unclaimed: Arc<UnclaimedQueues>,
+    /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
+    assignment_awaited_since: OnceLock<Instant>,
+    proxy_paused_until: Mutex<Option<Instant>>,
+    lookup: OnceLock<ReplacementLookup>,
+    /// The time for which each board's messages have been [held back](Self::holds_back).
+    held_back: Mutex<Vec<(NodeId, Duration)>>,
+}
+
+impl Replacement {
+    pub(crate) fn new(assignments: Arc<Assignments>, unclaimed: Arc<UnclaimedQueues>) -> Self {
+        Self {
+            context: assignments.registry.context.clone(),
+            registry: assignments.registry.clone(),
+            assignments,
+            unclaimed,
+            assignment_awaited_since: OnceLock::new(),
+            proxy_paused_until: Mutex::default(),
+            lookup: OnceLock::new(),
+            held_back: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn set_lookup(&self, lookup: ReplacementLookup) {
+        let _ = self.lookup.set(lookup);
+    }
+
+    /// Makes the proxy take no messages from other nodes for `duration`.
+    pub(crate) fn pause_proxy(&self, duration: Duration) {
+        // A batch that is being stored is complete before this returns.
+        let _ledger = self.context.store.ledger();
+        *self.proxy_paused_until.lock() = Instant::now().checked_add(duration);
+    }
+
+    /// Takes over each subscription that is assigned to this node, if this node has one of the same name. Returns the
+    /// new announcement.
+    pub(crate) fn follow_assignments(&self) -> Option<Announcement> {
+        let mut assigned = self.assignments.pending();
+        // A site's new board has yet to meet most clients of the old one.
+        let mut announcement = None;
+        if let Some(scope) = &self.context.matcher.boundary.0
+            && assigned.iter().any(Assignment::is_proxy)
+        {
+            self.unclaimed.keep_all_for_a_while();
+            announcement = self.start_collecting(scope.realm());
+            let is_collecting =
+                !unclaimed::collected_patterns(&self.context.store.ledger(), scope.realm()).is_empty();
+            self.assignments.has_collected.fetch_or(is_collecting, Relaxed);
+        }
+        assigned.retain(|it| !it.is_adopted && self.registry.find_local(&it.realm, &it.name).is_some());
+        // A move that is not possible yet, such as that of a running gateway's backlog, is tried again later.
+        let moved = assigned
+            .iter()
+            .filter_map(|it| self.assignments.take_over(&it.realm, it.owner, &it.name).ok()?);
+        moved.last().or(announcement)
+    }
+
     /// Starts collecting for the clients of the proxies that are assigned to this one. Returns the new announcement.
-    pub(super) fn start_collecting(&self, realm: &Realm) -> Option<Announcement> {
+    fn start_collecting(&self, realm: &Realm) -> Option<Announcement> {
         let patterns = self.predecessor_patterns(realm);
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         let proxy = find_subscription(&ledger, realm, GATEWAY_SUBSCRIPTION)?;
         if unclaimed::collected_patterns(&ledger, realm) == patterns {
             return None;
@@ -41,13 +108,13 @@ impl Shared {
         drop(ledger);
         add_patterns(&mut destination.definition.patterns, patterns);
         // The proxy repeats its definition, and reports a failure then.
-        self.define(realm, destination).ok()?.1
+        self.registry.define(realm, destination).ok()?.1
     }
 
     /// Returns the patterns that the proxy announces for its own clients, and for those of its predecessors.
     pub(crate) fn proxy_patterns(&self, realm: &Realm, wanted: &[Pattern]) -> Vec<String> {
-        let mut patterns = self.matcher.boundary.patterns(realm, wanted);
-        if self.matcher.boundary.0.is_some() {
+        let mut patterns = self.context.matcher.boundary.patterns(realm, wanted);
+        if self.context.matcher.boundary.0.is_some() {
             add_patterns(&mut patterns, self.predecessor_patterns(realm));
         }
         patterns
@@ -56,19 +123,20 @@ impl Shared {
     /// Returns whether this node is a site to which another board's proxy is assigned. Publishers may learn that it has adopted
     /// the backlog before it [starts collecting](Self::start_collecting).
     pub(crate) fn is_assigned_a_proxy(&self) -> bool {
-        self.matcher.boundary.0.is_some() && self.assignments().iter().any(Assignment::is_proxy)
+        self.context.matcher.boundary.0.is_some()
+            && self.assignments.pending().iter().any(Assignment::is_proxy)
     }
 
     /// Returns whether the proxy collects messages for a predecessor's clients, or may be about to.
     pub(crate) fn is_replacement(&self, realm: &Realm) -> bool {
-        self.matcher.boundary.0.is_some()
+        self.context.matcher.boundary.0.is_some()
             && (self.may_have_predecessor()
-                || !unclaimed::collected_patterns(&self.store.ledger(), realm).is_empty())
+                || !unclaimed::collected_patterns(&self.context.store.ledger(), realm).is_empty())
     }
 
     /// Waits briefly until the proxy has adopted its predecessor's backlog, which publishers then send first.
     pub(crate) async fn await_assignment(&self) {
-        while self.matcher.boundary.0.is_some()
+        while self.context.matcher.boundary.0.is_some()
             && self.may_have_predecessor()
             && self.assignment_awaited_since.get_or_init(Instant::now).elapsed() < ASSIGNMENT_TIMEOUT
         {
@@ -85,16 +153,16 @@ impl Shared {
     pub(crate) fn holds_back(&self, reader: ReaderId, delay: Duration) -> bool {
         let is_proxy = |it: &Destination| it.definition.is_proxy() && !it.is_closed && !it.is_inherited();
         let owner =
-            self.store.ledger().reader(reader).filter(|it| is_proxy(&it.destination)).and_then(|it| {
-                it.destination.remote_owner().zip(Realm::from_wire(&it.destination.realm).ok())
-            });
+            self.context.store.ledger().reader(reader).filter(|it| is_proxy(&it.destination)).and_then(
+                |it| it.destination.remote_owner().zip(Realm::from_wire(&it.destination.realm).ok()),
+            );
         let Some((board, realm)) = owner else { return false };
         let predecessors = self.boards_in_handover(&realm, board);
         let is_awaited = |it: &Destination| {
             is_proxy(it) && it.remote_owner().is_some_and(|old| predecessors.contains(&old))
         };
         let must_wait = !predecessors.is_empty()
-            && self.store.ledger().readers().any(|(_, it)| is_awaited(&it.destination));
+            && self.context.store.ledger().readers().any(|(_, it)| is_awaited(&it.destination));
         let mut held_back = self.held_back.lock();
         let waited =
             held_back.extract_if(.., |(id, _)| *id == board).map(|(_, waited)| waited).sum::<Duration>();
@@ -110,19 +178,21 @@ impl Shared {
     /// board therefore waits for both the assignment and its adoption. An old board that returns between the two waits as
     /// well, or it would take messages that the new one has yet to inherit.
     fn boards_in_handover(&self, realm: &Realm, board: NodeId) -> Vec<NodeId> {
-        let marked = self.replacement_of.get().map(|lookup| lookup(&board)).unwrap_or_default();
-        let table = self.table.lock();
+        let marked = self.lookup.get().map(|lookup| lookup(&board)).unwrap_or_default();
+        let table = self.registry.table.lock();
         let key = |node: &NodeId| node_key(node.as_bytes());
         let orders_of = |node: &NodeId| table.get(node).into_iter().flat_map(|it| &it.list.orders);
         let assigned_to = |new: &NodeId| {
             let new = key(new);
-            orders_of(&self.me).filter(move |it| it.action() == DurableAction::Assign && it.successor == new)
+            orders_of(&self.context.me)
+                .filter(move |it| it.action() == DurableAction::Assign && it.successor == new)
         };
         let has_adopted = |new: &NodeId, old: &NodeId| orders_of(new).any(|it| it.owner == key(old));
         let mut boards: Vec<NodeId> =
             assigned_to(&board).filter_map(|it| Some(table.by_key(it.owner)?.owner)).collect();
         // A retired board that still runs remains a member for a moment.
-        let is_gone = |old: &NodeId| !self.liveness.is_present(old) || self.is_barred(realm, *old);
+        let is_gone =
+            |old: &NodeId| !self.context.liveness.is_present(old) || self.context.is_barred(realm, *old);
         boards.retain(|old| is_gone(old) && !has_adopted(&board, old));
         for (old, new) in marked {
             let must_wait = match assigned_to(&new).any(|it| it.owner == key(&old)) {
@@ -136,35 +206,36 @@ impl Shared {
 
     /// Returns whether the scope has an absent proxy that this node has neither met nor succeeded.
     fn may_have_predecessor(&self) -> bool {
-        let Some(scope) = &self.matcher.boundary.0 else { return false };
+        let Some(scope) = &self.context.matcher.boundary.0 else { return false };
         let has_succeeded = |owner: &NodeId| {
-            let table = self.table.lock();
+            let table = self.registry.table.lock();
             let key = node_key(owner.as_bytes());
             table
-                .get(&self.me)
+                .get(&self.context.me)
                 .is_some_and(|own| own.list.orders.iter().any(|directive| directive.owner == key))
         };
         let mut claimants = self.scope_claimants().into_iter();
-        claimants.any(|id| !scope.has_met(&id) && !self.liveness.is_present(&id) && !has_succeeded(&id))
+        claimants
+            .any(|id| !scope.has_met(&id) && !self.context.liveness.is_present(&id) && !has_succeeded(&id))
     }
 
     /// Returns the other nodes whose proxies announce this node's scope.
     pub(crate) fn scope_claimants(&self) -> Vec<NodeId> {
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         let destinations = ledger.readers().map(|(_, reader)| &reader.destination);
-        let claiming =
-            destinations.filter(|it| !it.is_closed && self.matcher.boundary.is_claimed_by(&it.definition));
+        let claiming = destinations
+            .filter(|it| !it.is_closed && self.context.matcher.boundary.is_claimed_by(&it.definition));
         claiming.filter_map(Destination::remote_owner).collect()
     }
 
     /// Returns the patterns of the proxy's predecessors, as far as the scope's lists and the policy allow them now.
     fn predecessor_patterns(&self, realm: &Realm) -> Vec<String> {
-        let Some(scope) = &self.matcher.boundary.0 else { return Vec::new() };
-        let assigned = self.assignments();
-        let ledger = self.store.ledger();
+        let Some(scope) = &self.context.matcher.boundary.0 else { return Vec::new() };
+        let assigned = self.assignments.pending();
+        let ledger = self.context.store.ledger();
         let mut texts = unclaimed::collected_patterns(&ledger, realm).to_vec();
         for Assignment { owner, name, .. } in assigned.iter().filter(|it| it.is_proxy()) {
-            for (_, destination) in self.named(&ledger, realm, *owner, name).unwrap_or_default() {
+            for (_, destination) in self.registry.named(&ledger, realm, *owner, name).unwrap_or_default() {
                 texts.extend_from_slice(&destination.definition.patterns);
             }
         }
@@ -181,9 +252,11 @@ impl Shared {
                 wanted.push(pattern);
             }
         }
-        let mut patterns = self.matcher.boundary.patterns(realm, &wanted);
+        let mut patterns = self.context.matcher.boundary.patterns(realm, &wanted);
         patterns.retain(|pattern| {
-            let allows = |action| self.gate.check_further(Access { peer: self.me, realm, action }).is_ok();
+            let allows = |action| {
+                self.context.gate.check_further(Access { peer: self.context.me, realm, action }).is_ok()
+            };
             allows(Action::Subscribe(pattern)) && allows(Action::SubscribeDurably(pattern))
         });
         patterns

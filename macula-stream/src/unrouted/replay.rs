@@ -9,7 +9,7 @@ use super::{caught_up, first_queue, is_queue_for};
 use crate::boundary::Side;
 use crate::groups::message_id;
 use crate::message::Content;
-use crate::service::Shared;
+use crate::publish::Recorder;
 use crate::store::{CAUGHT_UP_KEY, Entry, Ledger, Position, ReaderId};
 use crate::timeline::Recipient;
 use crate::{DropReason, DurableError, Outgoing};
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Selects the nodes for which messages are copied.
 type Recipients<'a> = &'a (dyn Fn(&NodeId) -> bool + Sync);
 
-impl Shared {
+impl Recorder {
     /// Empties the queues once the subscriptions are known. Never returns.
     pub(crate) async fn replay_unrouted(&self) {
         let mut progress = self.unrouted.progress.subscribe();
@@ -43,9 +43,9 @@ impl Shared {
     /// Moves one batch from a side's queues to its nodes.
     async fn drain_side(&self, side: Side) {
         let Some((queue, realm)) = self.next_unrouted_queue(side) else { return };
-        let served = caught_up(&self.store.ledger());
+        let served = caught_up(&self.context.store.ledger());
         let recipients =
-            |node: &NodeId| self.matcher.boundary.side_of(node) == side && !served.contains(node);
+            |node: &NodeId| self.context.matcher.boundary.side_of(node) == side && !served.contains(node);
         let mut on_copied = |ledger: &mut Ledger, entry: &Entry| dequeue(ledger, queue, entry);
         let copied = self.copy_batch(Position::front(queue), &realm, &recipients, &mut on_copied).await;
         pause_after_error(copied).await;
@@ -53,7 +53,7 @@ impl Shared {
 
     /// Returns a side's nodes whose subscriptions are known, and that have yet to catch up.
     fn nodes_behind(&self, side: Side) -> Vec<NodeId> {
-        let ledger = self.store.ledger();
+        let ledger = self.context.store.ledger();
         let progress = self.unrouted.progress.borrow();
         let has_joined = progress.has_joined && !progress.is_joining && !progress.sources.0.is_empty();
         if !has_joined || !self.unrouted.is_active_for(side) {
@@ -64,7 +64,7 @@ impl Shared {
         let mut behind = Vec::new();
         for node in owners.chain(progress.sources.nodes()) {
             let is_known = match side {
-                Side::Scope => self.matcher.boundary.side_of(&node) == Side::Scope,
+                Side::Scope => self.context.matcher.boundary.side_of(&node) == Side::Scope,
                 Side::Mesh => progress.outside.contains(&node),
             };
             if is_known && !served.contains(&node) && !behind.contains(&node) {
@@ -96,7 +96,7 @@ impl Shared {
         if nodes.is_empty() {
             return None;
         }
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         for (id, reader) in ledger.readers() {
             if is_queue_for(reader, side)
                 && !reader.is_drained()
@@ -109,13 +109,13 @@ impl Shared {
         nodes.iter().for_each(|node| served.extend_from_slice(node.as_bytes()));
         ledger.set_metadata(CAUGHT_UP_KEY, served);
         ledger.request_sync();
-        self.store.wake_writer();
+        self.context.store.wake_writer();
         None
     }
 
     /// Returns a queue with entries, or else removes the queues and lets later messages bypass them.
     fn next_unrouted_queue(&self, side: Side) -> Option<(ReaderId, Realm)> {
-        let mut ledger = self.store.ledger();
+        let mut ledger = self.context.store.ledger();
         while let Some((queue, realm)) = first_queue(&ledger, side) {
             if ledger.reader(queue).is_some_and(|reader| !reader.is_drained()) {
                 return Some((queue, realm));
@@ -134,13 +134,13 @@ impl Shared {
         on_copied: &mut (dyn FnMut(&mut Ledger, &Entry) + Send),
     ) -> Result<(), DurableError> {
         // Only the entries that are on disk can be read.
-        self.store.sync().await?;
-        for entry in self.store.read(&mut position, READ_BYTES).await? {
+        self.context.store.sync().await?;
+        for entry in self.context.store.read(&mut position, READ_BYTES).await? {
             let mut readers = match Content::decode(&entry.message) {
                 Some(content) => self.route_late(realm, recipients, &entry, &content)?,
                 None => Vec::new(),
             };
-            let mut ledger = self.store.ledger();
+            let mut ledger = self.context.store.ledger();
             if let Some(cause) = ledger.disk_refusal(entry.message.len()) {
                 return Err(DurableError::Storage(cause));
             }
@@ -149,9 +149,9 @@ impl Shared {
             // The copy is logged first, so that a power cut can only repeat it.
             ledger.republish(&readers, &entry);
             on_copied(&mut ledger, &entry);
-            readers.into_iter().for_each(|reader| self.wake_forwarder(reader));
+            readers.into_iter().for_each(|reader| self.context.wake_forwarder(reader));
             ledger.request_sync();
-            self.store.wake_writer();
+            self.context.store.wake_writer();
         }
         Ok(())
     }
@@ -172,14 +172,15 @@ impl Shared {
             is_acknowledged: content.is_acknowledged,
             exemption: None,
         };
-        let groups = self.groups_at(&message, recipients);
+        let groups = self.context.groups_at(&message, recipients);
         if !groups.is_empty() {
             // The publisher may have found a group in the directory, and has then used the same id.
             let payload = &content.payload.clone().or_id(&message_id(entry.run, entry.index));
-            let time = content.time.unwrap_or_else(|| self.message_clock.date(entry, Recipient::Local));
-            self.append_for_groups(Outgoing { payload, ..message }, Some(time), &groups)?;
+            let time =
+                content.time.unwrap_or_else(|| self.context.message_clock.date(entry, Recipient::Local));
+            self.group_backlogs.append(Outgoing { payload, ..message }, Some(time), &groups)?;
         }
-        Ok(self.matcher.readers(&message, self.me, &*self.gate).readers)
+        Ok(self.context.matcher.readers(&message, self.context.me, &*self.context.gate).readers)
     }
 }
 
