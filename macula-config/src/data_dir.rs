@@ -7,7 +7,11 @@
 //!  $TMPDIR/macula/run/NAME.sock          used instead if there is no home directory
 //! ```
 
+#[doc(hidden)]
+pub mod lineage;
 mod reset;
+#[doc(hidden)]
+pub mod restore_record;
 mod scratch;
 pub mod upgrade;
 #[cfg(test)]

@@ -37,6 +37,7 @@
 
 #![warn(missing_debug_implementations)]
 
+mod audited;
 pub mod check;
 mod config;
 mod constraint;
@@ -44,6 +45,7 @@ pub mod credentials;
 pub mod data_dir;
 mod deprecated;
 mod disclosure;
+mod edit;
 mod error;
 pub mod fleet;
 mod gateway;
@@ -53,13 +55,17 @@ mod ineffective;
 mod machine;
 pub mod policy;
 mod saved;
+pub mod saved_values;
 mod schema;
 mod scope;
 mod source;
 mod sys;
 mod value;
 
+#[doc(hidden)]
+pub use audited::ConfigDifference;
 pub use config::{Config, Entry};
+pub use edit::ConfigEdit;
 pub use error::{ConfigError, ConfigErrors, Origin};
 pub use ineffective::IneffectiveSetting;
 pub use machine::Machine;

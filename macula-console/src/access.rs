@@ -4,15 +4,14 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::SET_COOKIE;
 use axum::response::{IntoResponse as _, Response};
-use macula::Node;
-use macula::authorization::{AdminLevel, Principal};
+use macula::authorization::AdminLevel;
 use macula_http::Operation;
 
 use crate::answer::{Answer, Document, done, json};
 use crate::api::{self, ErrorCode, SignedInBy};
-use crate::caller::{Caller, level};
+use crate::caller::{code_caller, token_caller};
 use crate::failure::Failure;
-use crate::http::{Cookie, Credential, SESSION_LIFETIME};
+use crate::http::{Cookie, Credential, SESSION_LIFETIME, guarded_router};
 use crate::input::{Body, Query, Which};
 use crate::request::Request;
 
@@ -70,19 +69,6 @@ pub(crate) async fn sign_out(request: Request) -> Document<()> {
     done()
 }
 
-/// Returns the caller that `token` authenticates.
-pub(crate) fn token_caller(node: &Node, token: &api::Token) -> Caller {
-    let name = token.name.clone();
-    let by = Some(SignedInBy::Token);
-    let level = level(node, &Principal::User(name.clone()), &[], Some(token.role.into()));
-    Caller { name, by, level, expires_ms: token.expires_ms, remote: None }
-}
-
-/// Returns the caller for a one-time code, which was issued through the admin socket.
-pub(crate) fn code_caller() -> Caller {
-    Caller { by: Some(SignedInBy::Code), ..Caller::local() }
-}
-
 pub(crate) async fn tokens(request: Request) -> Document<Vec<api::Token>> {
     json(request.shared.http_server.tokens.list())
 }
@@ -122,5 +108,5 @@ pub(crate) async fn console(
             "sign-in codes are only issued to `macula_ctl console` on the node's machine",
         ));
     }
-    json(request.shared.http_server.link(&request.shared, &request.node, params.opens)?)
+    json(request.shared.http_server.link(&|| guarded_router(&request.shared), &request.node, params.opens)?)
 }

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::caller::Caller;
+use crate::http::guarded_router;
 use crate::listener::SocketListener;
 use crate::shared::Shared;
 use crate::sys::{Listener, SocketFile, listen};
@@ -49,7 +50,7 @@ impl Admin {
     /// [`AdminError::Http`] or [`AdminError::Https`] if `admin.http` cannot be served.
     pub fn without_socket(node: Node, control: Control) -> Result<Self, AdminError> {
         let shared = Shared::new(&node, control);
-        shared.http_server.start(&shared, &node)?;
+        shared.http_server.start(&|| guarded_router(&shared), &node)?;
         Ok(Self { socket: None, shared, closed: node.closed(), node_guard: Some(node) })
     }
 
@@ -58,7 +59,7 @@ impl Admin {
         let listener = listen(path)?;
         let file = SocketFileGuard(SocketFile::new(&listener, path, socket_links::make(path, node)));
         let shared = Shared::new(node, control);
-        shared.http_server.start(&shared, node)?;
+        shared.http_server.start(&|| guarded_router(&shared), node)?;
         let closing = file.0.clone();
         let served = Arc::downgrade(&shared);
         node.operator().attach_admin_socket(path.to_owned(), move || {
@@ -77,7 +78,7 @@ impl Admin {
 
     /// Returns the handle for applying a fleet file and following its rollout.
     pub fn rollout(&self) -> FleetRollout {
-        FleetRollout { node: self.shared.node.clone(), rollout: self.shared.rollout.clone() }
+        self.shared.rollout.clone()
     }
 
     /// Serves until the node closes, then gives clients one second to read pending responses.
@@ -85,8 +86,13 @@ impl Admin {
         let Self { socket, shared, closed, node_guard: _node_guard } = self;
         let following = shared.clone();
         let followed = closed.clone();
-        tokio::spawn(boxed(async move { following.http_server.watch_config(&following, followed).await }));
-        tokio::spawn(boxed(closed.clone().run_until_cancelled_owned(shared.rollout.clone().run())));
+        tokio::spawn(boxed(async move {
+            following
+                .http_server
+                .watch_config(&|| guarded_router(&following), &following.node, followed)
+                .await
+        }));
+        tokio::spawn(boxed(shared.rollout.clone().run()));
         let connections = TaskTracker::new();
         remote::serve(&shared, &connections);
         if let Some((listener, file)) = socket {

@@ -60,8 +60,8 @@ pub use durable::{
     DurablePull, Loss, Outbox, OutboxReport, SessionBacklog, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
-pub(crate) use fleet::{Assignment, AssignmentStatus, SiteSettings};
-pub use fleet::{Fleet, FleetInvite, RenameSite, SessionHandover, SettingsState, SiteRenamed, WaitingBoard};
+pub(crate) use fleet::SiteSettings;
+pub use fleet::{FleetInvite, RenameSite, SessionHandover, SiteRenamed, WaitingBoard};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
     InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
@@ -70,6 +70,7 @@ pub use health::{Health, HealthCheck, HealthCheckStatus, HealthStatus, Liveness,
 pub use latest::HistoryPage;
 pub use legacy::*;
 pub use live::*;
+pub use macula_fleet::{Fleet, SettingsState};
 pub use macula_http::durable::Pull;
 pub use macula_http::history::{CSV_HEADER, csv_row};
 pub use macula_http::times::{MessageTime, WrittenTime, format_time, parse_time};

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use macula::Node;
 use macula::authorization::{AdminLevel, Permission, Principal};
 
-use crate::api::{ErrorCode, Session, SignedInBy};
+use crate::api::{self, ErrorCode, Session, SignedInBy};
 use crate::failure::Failure;
 use crate::remote::RemoteRequest;
 
@@ -125,6 +125,19 @@ impl Caller {
         let level = if may_change { level } else { AdminLevel::Viewer };
         Ok(Session { name: self.name.clone(), role: level.into(), by, expires_ms: self.expires_ms })
     }
+}
+
+/// Returns the caller that `token` authenticates.
+pub(crate) fn token_caller(node: &Node, token: &api::Token) -> Caller {
+    let name = token.name.clone();
+    let by = Some(SignedInBy::Token);
+    let level = level(node, &Principal::User(name.clone()), &[], Some(token.role.into()));
+    Caller { name, by, level, expires_ms: token.expires_ms, remote: None }
+}
+
+/// Returns the caller for a one-time code, which was issued through the admin socket.
+pub(crate) fn code_caller() -> Caller {
+    Caller { by: Some(SignedInBy::Code), ..Caller::local() }
 }
 
 /// Returns a 401 failure that explains how to sign in.

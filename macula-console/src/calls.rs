@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use data_encoding::BASE64;
-use macula::rpc::{Caching, PartError, PartSender, ProviderInfo, ResultStream};
+use macula::rpc::{Caching, PartError, ProviderInfo, ResultStream};
 use macula::{CallRequest, NodeId, Reply};
 use macula_http::messaging::{CallOptions, procedure_name, without_slashes};
 use schemars::JsonSchema;
@@ -54,9 +54,6 @@ pub(crate) async fn call_stream(request: Request, Body(params): Body<api::Call>)
         forward(&node, results, &lines, params.exact, started).await
     })
 }
-
-/// The sender for a call's request parts. `None` after the client has ended the request.
-pub(crate) type CallPartSender = Arc<Mutex<Option<PartSender>>>;
 
 /// Forwards the next request parts. An empty list ends the request.
 pub(crate) async fn parts(

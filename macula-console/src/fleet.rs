@@ -1,4 +1,4 @@
-//! Handlers for the fleet file and for the enrolment of boards, at a server.
+//! Handlers for the fleet file and for the enrolment of boards,.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use macula::config::fleet::FleetFile;
 use macula::gateway::HandoverStep;
 use macula::mesh::{BoardDecision, FleetTerms, Invite};
 use macula::{Node, NodeId};
+use macula_fleet::{Assignment, AssignmentStatus, FleetError};
 use macula_proto::report;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,19 +15,19 @@ use crate::answer::{Document, json};
 use crate::api::{self, ErrorCode};
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
+use crate::reconfigure;
 use crate::request::Request;
-use crate::rollout::Rollout;
 
 /// Minimum length of the start of a board's id.
 const ID_CHARS_MIN: usize = 8;
 
 pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
-    check_server(&request.node)?;
-    json(request.shared.rollout.fleet())
+    request.shared.rollout.check_server().map_err(failure)?;
+    json(request.shared.rollout.file().unwrap_or_default())
 }
 
 pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document<api::SiteSettings> {
-    let api::Fleet { text, version, .. } = request.shared.rollout.fleet();
+    let api::Fleet { text, version, .. } = request.shared.rollout.file().unwrap_or_default();
     let file = FleetFile::parse("the applied file", &text).map_err(Failure::invalid)?;
     let mesh = request.node.operator().mesh();
     let names = mesh.boards_named(&name).first().map(|board| mesh.site_names(board));
@@ -40,29 +41,22 @@ pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document
 }
 
 pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {
-    store(&request.node, &request.shared.rollout, fleet, &request.caller.name)?;
+    request.shared.rollout.store(fleet, &request.caller.name).map_err(failure)?;
     json(())
 }
 
-/// Replaces a server's file on behalf of `user`. Returns its version, unless the server has that version or a later one.
-pub(crate) fn store(
-    node: &Node,
-    rollout: &Rollout,
-    fleet: api::Fleet,
-    user: &str,
-) -> Result<Option<u64>, Failure> {
-    check_server(node)?;
-    let Some(version) = rollout.replace(node, fleet)? else { return Ok(None) };
-    let operator = node.operator();
-    report!(
-        operator.admin_events(),
-        Info,
-        "fleet_applied",
-        "applied a fleet file",
-        version = version,
-        user = user
-    );
-    Ok(Some(version))
+pub(crate) async fn assignment(request: Request) -> Document<AssignmentStatus> {
+    json(request.shared.site_settings.status(&request.node).await.map_err(failure)?)
+}
+
+pub(crate) async fn assign(
+    request: Request,
+    Body(assignment): Body<Assignment>,
+) -> Document<AssignmentStatus> {
+    let edit_config = |edit| async {
+        reconfigure::edit(&request, edit).await.map(drop).map_err(|failure| failure.into_info().message)
+    };
+    json(request.shared.site_settings.apply(&request.node, &assignment, edit_config).await.map_err(failure)?)
 }
 
 pub(crate) async fn invite(
@@ -200,12 +194,11 @@ async fn decide(request: &Request, board: NodeId, name: &str, decision: BoardDec
     json(())
 }
 
-fn check_server(node: &Node) -> Result<(), Failure> {
-    if !node.operator().mesh().info().is_some_and(|mesh| mesh.holds_key || mesh.is_locked) {
-        let hint = "run the command at a server; `macula_ctl fleet init` sets one up";
-        return Err(
-            Failure::new(ErrorCode::Conflict, "this node does not hold its mesh's key").hint(Some(hint))
-        );
+fn failure(error: FleetError) -> Failure {
+    match error {
+        FleetError::Invalid(_) => Failure::invalid(error),
+        FleetError::NotServer => Failure::new(ErrorCode::Conflict, error)
+            .hint(Some("run the command at a server; `macula_ctl fleet init` sets one up")),
+        _ => Failure::new(ErrorCode::Conflict, error),
     }
-    Ok(())
 }

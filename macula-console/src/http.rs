@@ -4,13 +4,15 @@
 //! the [`guard`] middleware derives the [`Caller`](crate::caller::Caller) from a token, session or
 //! certificate.
 
+mod cookies;
 mod guard;
 mod secret;
 mod server;
 mod sessions;
 mod tokens;
 
-pub(crate) use guard::{Cookie, StillAdmitted, cookie, new_cookie};
+pub(crate) use cookies::{Cookie, cookie, new_cookie};
+pub(crate) use guard::{StillAdmitted, guarded_router};
 pub(crate) use server::HttpServer;
 pub(crate) use sessions::{Credential, LIFETIME as SESSION_LIFETIME};
 

@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
+use super::guarded_router;
 use crate::Control;
 use crate::api::{CreateToken, Role};
 use crate::shared::Shared;
@@ -38,12 +39,12 @@ impl Served {
         let builder = Node::builder().listen("127.0.0.1:0").data_dir(place.path());
         let node = builder.set("admin.http", "0").start().await.unwrap();
         let shared = Shared::new(&node, Control::new(CancellationToken::new(), |_| Ok(())));
-        shared.http_server.start(&shared, &node).unwrap();
+        shared.http_server.start(&|| guarded_router(&shared), &node).unwrap();
         Self { node, shared, place }
     }
 
     fn link(&self) -> String {
-        self.shared.http_server.link(&self.shared, &self.node, false).unwrap().url
+        self.shared.http_server.link(&|| guarded_router(&self.shared), &self.node, false).unwrap().url
     }
 
     /// Returns the listener's address as `127.0.0.1:PORT`.
@@ -177,7 +178,8 @@ async fn code_sign_in_works_and_cross_site_requests_fail() {
     ] {
         assert!(matches!(served.status(STATUS, &[&cookie, elsewhere]).await, 401 | 403), "{elsewhere}");
     }
-    let opened = served.shared.http_server.link(&served.shared, &served.node, true).unwrap().url;
+    let opened =
+        served.shared.http_server.link(&|| guarded_router(&served.shared), &served.node, true).unwrap().url;
     let code = json!({ "code": opened.split_once("code=").unwrap().1 });
     assert_eq!(
         served.ask("POST /v1/session", &[], &code).await.status,
@@ -216,7 +218,8 @@ async fn host_and_origin_are_checked_on_every_route() {
 async fn clients_of_a_proxy_are_remote_and_have_their_own_limits() {
     let served = Served::start().await;
     served.node.operator().set_config("security.trusted_proxies", "127.0.0.1").unwrap();
-    let link = served.shared.http_server.link(&served.shared, &served.node, true).unwrap().url;
+    let link =
+        served.shared.http_server.link(&|| guarded_router(&served.shared), &served.node, true).unwrap().url;
     let code = json!({ "code": link.split_once("code=").unwrap().1 });
     assert_eq!(served.ask("POST /v1/session", &["via: 1.1 proxy"], &code).await.status, 401);
     assert_eq!(served.ask("POST /v1/session", &[], &code).await.status, 200);
@@ -294,15 +297,15 @@ async fn the_port_follows_the_configuration() {
     // Occupy the port, so that the first change fails.
     let taken = std::net::TcpListener::bind(reserve_addr()).unwrap();
     served.node.operator().set_config("admin.http", taken.local_addr().unwrap().port()).unwrap();
-    assert!(http_server.change(&served.shared, &served.node).await.is_err());
+    assert!(http_server.change(&|| guarded_router(&served.shared), &served.node).await.is_err());
     assert_eq!(served.host(), first, "the old listener stays open");
 
     drop(taken);
-    http_server.change(&served.shared, &served.node).await.unwrap();
+    http_server.change(&|| guarded_router(&served.shared), &served.node).await.unwrap();
     assert_ne!(served.host(), first);
     served.node.operator().set_config("admin.http", "").unwrap();
-    http_server.change(&served.shared, &served.node).await.unwrap();
-    let link = http_server.link(&served.shared, &served.node, false).unwrap();
+    http_server.change(&|| guarded_router(&served.shared), &served.node).await.unwrap();
+    let link = http_server.link(&|| guarded_router(&served.shared), &served.node, false).unwrap();
     assert!(link.temporary, "`macula_ctl console` opens a listener on demand");
     assert_eq!(served.status("GET /openapi.json", &[]).await, 200);
     let host = served.host();
@@ -317,12 +320,12 @@ async fn console_port_is_reopened_after_restart() {
     let start = async || {
         let node = Node::builder().listen("127.0.0.1:0").data_dir(place.path()).start().await.unwrap();
         let shared = Shared::new(&node, Control::new(CancellationToken::new(), |_| Ok(())));
-        shared.http_server.start(&shared, &node).unwrap();
+        shared.http_server.start(&|| guarded_router(&shared), &node).unwrap();
         (node, shared)
     };
     let (node, shared) = start().await;
     assert_eq!(shared.http_server.url(&node), None);
-    let link = shared.http_server.link(&shared, &node, false).unwrap().url;
+    let link = shared.http_server.link(&|| guarded_router(&shared), &node, false).unwrap().url;
     let (cookie, _) = shared.http_server.sessions.begin(super::Credential::Code, ClientUser::Unknown);
     node.shutdown().await;
     // `Admin` does this as part of the shutdown.

@@ -10,11 +10,11 @@
 //! | `http` | The HTTP listener, authentication, sessions and tokens |
 //! | `routes`, `shared`, `request`, `caller`, `openapi` | Routing, access levels and the OpenAPI document |
 //! | `forward`, `remote` | Requests to and from other nodes |
-//! | `rollout`, `fleet_rollout` | The distribution of the fleet file, and its handle [`FleetRollout`] |
 //! | `web`, `live` | The web console's files and live views |
 //! | all others | Handlers, one module per subject |
 //!
-//! The `macula-http` crate provides the listener and the handlers' input and response types.
+//! The `macula-http` crate provides the listener and the handlers' input and response types, and `macula-fleet` the
+//! [rollout](FleetRollout) of the fleet file.
 //!
 //! `macula_ctl start` uses [`Admin`]. An application adds the admin socket to its own node with
 //! [`WithAdmin::admin`]:
@@ -38,7 +38,6 @@
 mod access;
 mod admin;
 pub mod api;
-mod assignment;
 mod authz;
 mod backup;
 mod caller;
@@ -51,7 +50,6 @@ mod error;
 mod events;
 mod fields;
 mod fleet;
-mod fleet_rollout;
 mod forward;
 mod groups;
 mod health;
@@ -74,7 +72,6 @@ mod reconfigure;
 mod remote;
 mod request;
 mod retained;
-mod rollout;
 mod routes;
 pub mod selection;
 mod serve;
@@ -92,7 +89,7 @@ mod with_admin;
 pub use admin::Admin;
 pub use control::Control;
 pub use error::AdminError;
-pub use fleet_rollout::{ApplyError, ApplyOptions, FleetRollout, SiteRollout};
+pub use macula_fleet::{ApplyError, ApplyOptions, FleetRollout, SiteRollout};
 use macula_http::{answer, failure, input};
 #[cfg(windows)]
 pub use sys::pipe;

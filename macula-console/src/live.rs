@@ -10,6 +10,7 @@ mod history;
 mod realm;
 mod source;
 mod topics;
+mod view;
 mod views;
 
 use std::collections::BTreeSet;
@@ -65,7 +66,7 @@ pub(crate) async fn live(request: Request, Views(views): Views) -> Result<Events
     let sources = &request.shared.sources;
     sources.history.begin(&request.shared.node);
     let node = request.shared.node.clone();
-    let views = views.into_iter().map(|view| sources.watch(view, &node)).collect();
+    let views = views.into_iter().map(|view| sources.watch(view, &node, views::named)).collect();
     request.stream(BUFFERED_EVENTS_MAX, |events| follow(node, views, events)).map(Events)
 }
 

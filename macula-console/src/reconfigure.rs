@@ -9,6 +9,7 @@ use macula::config::{ConfigEdit, ConfigError, Entry};
 use crate::AdminError;
 use crate::api::ErrorCode;
 use crate::failure::Failure;
+use crate::http::guarded_router;
 use crate::request::Request;
 
 pub(crate) const LOG_LEVEL: &str = "log.level";
@@ -107,7 +108,8 @@ async fn apply(request: &Request, keys: &[&str], known: &[(String, String)]) -> 
         result = (shared.control.set_log)(&node.operator().config().log.level).map_err(Failure::invalid);
     }
     if keys.contains(&ADMIN_HTTP) {
-        result = result.and(shared.http_server.change(shared, node).await.map_err(admin_failure));
+        result = result
+            .and(shared.http_server.change(&|| guarded_router(shared), node).await.map_err(admin_failure));
     }
     if is_admin_certificate {
         result = result.and(shared.http_server.reload_certificate().map_err(admin_failure));

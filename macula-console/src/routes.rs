@@ -12,6 +12,7 @@ use axum::extract::{DefaultBodyLimit, Request as HttpRequest};
 use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::Response;
 use macula::Node;
+use macula_fleet::{FleetRollout, SiteSettings};
 use macula_http::name_nodes;
 use macula_http::route::{delete, get, patch, post, put};
 
@@ -27,12 +28,11 @@ use crate::id_table::IdTable;
 use crate::listener::restrict_reserve;
 use crate::live::{self, Sources};
 use crate::request::Request;
-use crate::rollout::Rollout;
 use crate::serve;
 use crate::shared::Shared;
 use crate::{
-    assignment, authz, clients, config, durable, events, fleet, groups, health, members, mesh, mesh_clients,
-    messages, node, openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
+    authz, clients, config, durable, events, fleet, groups, health, members, mesh, mesh_clients, messages,
+    node, openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -48,8 +48,8 @@ impl Shared {
     pub(crate) fn new(node: &Node, control: Control) -> Arc<Self> {
         let servers = IdTable::new();
         let calls = IdTable::new();
-        assignment::resume(node);
-        let rollout = Rollout::open(node);
+        let site_settings = SiteSettings::open(node);
+        let rollout = FleetRollout::open(node);
         let sources = Sources::new(rollout.clone());
         Arc::new(Self {
             node: node.downgrade(),
@@ -61,7 +61,7 @@ impl Shared {
             sources,
             http_server: HttpServer::new(node),
             rollout,
-            assigning: Default::default(),
+            site_settings,
         })
     }
 }
@@ -196,10 +196,10 @@ fn fleet_routes() -> Vec<Route> {
         get(
             "/v1/assignment",
             OPERATOR_READ,
-            assignment::status,
+            fleet::assignment,
             "Returns whether this site has its settings.",
         ),
-        put("/v1/assignment", OPERATOR, assignment::apply, "Gives this site its part of the fleet file."),
+        put("/v1/assignment", OPERATOR, fleet::assign, "Gives this site its part of the fleet file."),
     ]
 }
 

@@ -4,49 +4,33 @@
 //! that stream, and the client replies with `POST /v1/serve/{id}`. A streamed request has a separate stream
 //! for its parts.
 
-use std::collections::HashMap;
+mod server;
+
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use macula::authorization::Right;
-use macula::rpc::{RegisterOptions, RequestParts};
+use macula::rpc::RegisterOptions;
 use macula::{Call, HandlerError, Reply};
 use macula_http::RequiredRight;
 use macula_http::messaging::without_slashes;
 use macula_proto::erase::boxed;
-use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use tokio::sync::oneshot;
 
-use crate::answer::{Document, LINES_MAX, LineSender, Stream, done, line, lines, send};
+pub(crate) use self::server::Server;
+use crate::answer::{Document, LINES_MAX, Stream, done, lines, send};
 use crate::api::latest::ServeEvent;
 use crate::api::{Payload, ServePart, ServeReply};
 use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
-use crate::request::{Request, millis};
+use crate::request::Request;
 
 /// Maximum number of request parts, of up to 1 MiB each, buffered for the client before the caller sees
 /// backpressure.
 const PARTS_WAITING_MAX: usize = 4;
-
-/// A client that serves a procedure. The registration's concurrency limit bounds the pending calls.
-pub(crate) struct Server {
-    lines: LineSender<ServeEvent>,
-    next: AtomicU64,
-    waiting: Mutex<HashMap<u64, Pending>>,
-}
-
-/// A call that is waiting for the client's reply.
-struct Pending {
-    call: Arc<Call>,
-    /// `None` after the client has requested the parts, or if the call has none.
-    parts: Option<RequestParts>,
-    reply: oneshot::Sender<Result<Reply, HandlerError>>,
-}
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Offer {
@@ -67,7 +51,7 @@ pub(crate) async fn serve(request: Request, Query(offer): Query<Offer>) -> Strea
     let realm = request.realm(offer.realm.as_deref())?;
     let procedure = without_slashes(&offer.procedure).into_owned();
     let (lines, response) = lines(LINES_MAX);
-    let server = Arc::new(Server { lines, next: AtomicU64::new(0), waiting: Mutex::default() });
+    let server = Arc::new(Server::new(lines));
     let handler = {
         let server = server.clone();
         move |call: Call| {
@@ -152,52 +136,4 @@ fn decode_output(text: &str) -> Result<Reply, Failure> {
     let bytes = bytes.strip_suffix(b"\n").map(<[u8]>::to_vec).unwrap_or(bytes);
     let (bytes, content_type) = Payload::from_input(&bytes).to_bytes().map_err(Failure::invalid)?;
     Ok(Reply::new(bytes).content_type(content_type))
-}
-
-impl Server {
-    async fn answer(&self, mut call: Call) -> Result<Reply, HandlerError> {
-        let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let (reply, answered) = oneshot::channel();
-        let parts = call.take_parts();
-        let call = Arc::new(call);
-        let has_parts = parts.is_some();
-        self.waiting.lock().insert(id, Pending { call: call.clone(), parts, reply });
-        let mut waiting = PendingGuard { server: self, call: id, answered: false };
-        let event = ServeEvent::Call {
-            call: id,
-            caller: call.caller.to_string(),
-            user: call.user.as_deref().map(str::to_owned),
-            timeout_ms: millis(call.remaining()),
-            arguments: BASE64.encode(&call.payload),
-            headers: call.headers.clone(),
-            streamed: call.takes_progress(),
-            parts: has_parts,
-        };
-        // A disconnected client counts as a stopped provider, not as a handler error.
-        send(&self.lines, &event).await.ok_or_else(HandlerError::stopped)?;
-        let outcome = tokio::select! {
-            outcome = answered => outcome.map_err(|_| HandlerError::stopped())?,
-            () = self.lines.closed() => Err(HandlerError::stopped()),
-        };
-        waiting.answered = true;
-        outcome
-    }
-}
-
-/// Removes a pending call on drop, and notifies the client if the call was cancelled.
-struct PendingGuard<'a> {
-    server: &'a Server,
-    call: u64,
-    answered: bool,
-}
-
-impl Drop for PendingGuard<'_> {
-    fn drop(&mut self) {
-        self.server.waiting.lock().remove(&self.call);
-        if !self.answered {
-            let line = line(&ServeEvent::Cancelled { call: self.call });
-            // If the buffer is full, the client still stops at the call's deadline.
-            let _ = self.server.lines.try_send(line.into());
-        }
-    }
 }

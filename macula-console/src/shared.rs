@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use axum::Router;
 use macula::WeakNode;
+use macula::rpc::PartSender;
+use macula_fleet::{FleetRollout, SiteSettings};
+use tokio::sync::Mutex;
 
-use crate::calls::CallPartSender;
 use crate::control::Control;
 use crate::http::HttpServer;
 use crate::id_table::IdTable;
 use crate::live::Sources;
-use crate::rollout::Rollout;
 use crate::serve::Server;
+
+/// The sender for a call's request parts. `None` after the client has ended the request.
+pub(crate) type CallPartSender = Arc<Mutex<Option<PartSender>>>;
 
 /// State shared by all requests.
 pub(crate) struct Shared {
@@ -27,7 +31,6 @@ pub(crate) struct Shared {
     /// Sources of the web console's live views.
     pub(crate) sources: Sources,
     pub(crate) http_server: HttpServer,
-    pub(crate) rollout: Arc<Rollout>,
-    /// Locked while this node's part of the fleet file is read or changed.
-    pub(crate) assigning: tokio::sync::Mutex<()>,
+    pub(crate) rollout: FleetRollout,
+    pub(crate) site_settings: SiteSettings,
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use macula::sites::{BacklogSize, ClonedBoard, Site, SiteHealth, SiteState};
 use macula::{Error, Node, NodeId};
+use macula_fleet::FleetRollout;
 use macula_http::headers::text;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -14,7 +15,6 @@ use crate::failure::Failure;
 use crate::input::{Body, Path, Query};
 use crate::mesh_clients;
 use crate::request::Request;
-use crate::rollout::Rollout;
 use crate::selection::{Candidate, Candidates, SelectionError, select};
 
 #[derive(Deserialize, JsonSchema)]
@@ -58,7 +58,7 @@ pub(crate) async fn targets(request: Request) -> Document<Vec<api::ScrapeTarget>
 }
 
 /// Returns the sites without asking them, and without the times that would change with each poll.
-pub(crate) fn for_live_view(node: &Node, rollout: &Rollout) -> Vec<api::Site> {
+pub(crate) fn for_live_view(node: &Node, rollout: &FleetRollout) -> Vec<api::Site> {
     let mut sites = with_fleet_state(node, rollout, node.operator().known_sites());
     for site in &mut sites {
         site.last_seen_ms.take_if(|_| site.state == "alive");
@@ -68,10 +68,10 @@ pub(crate) fn for_live_view(node: &Node, rollout: &Rollout) -> Vec<api::Site> {
 }
 
 /// Converts sites, and adds the progress of their settings and replacements.
-fn with_fleet_state(node: &Node, rollout: &Rollout, sites: Vec<Site>) -> Vec<api::Site> {
+fn with_fleet_state(node: &Node, rollout: &FleetRollout, sites: Vec<Site>) -> Vec<api::Site> {
     let replaced = node.operator().mesh().replaced_boards();
     let convert = |site: Site| {
-        let (settings, problem) = rollout.state_of(node, site.id).unzip();
+        let (settings, problem) = rollout.state_of(site.id).unzip();
         let is_being_replaced = replaced.iter().any(|(id, _)| *id == site.id);
         api::Site { settings, settings_problem: problem.flatten(), is_being_replaced, ..to_api(node, site) }
     };

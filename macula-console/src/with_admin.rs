@@ -1,19 +1,15 @@
 //! Adds the admin socket to a node that is embedded in an application.
 
 use std::error::Error;
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 use std::thread;
 
 use macula::{Node, NodeBuilder};
 use macula_proto::erase::boxed;
-use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::socket_links::numbered_paths;
-use crate::{Admin, AdminError, Control, FleetRollout};
-
-/// The rollouts of the sockets that are being served. A builder returns only its node, which cannot hold this crate's types.
-static ROLLOUTS: Mutex<Vec<FleetRollout>> = Mutex::new(Vec::new());
+use crate::{Admin, AdminError, Control};
 
 /// Adds the admin socket to an embedded node, so that `macula_ctl` can manage it like one started with
 /// `macula_ctl start`.
@@ -66,15 +62,6 @@ impl WithAdmin for NodeBuilder {
     }
 }
 
-impl FleetRollout {
-    /// Returns the rollout of a running node that was built [with the admin socket](WithAdmin), and `None` for any other.
-    pub fn of(node: &Node) -> Option<Self> {
-        let is_same = |other: Node| other.node_id() == node.node_id() && !other.closed().is_cancelled();
-        let rollouts = ROLLOUTS.lock().clone();
-        rollouts.into_iter().find(|it| it.node.upgrade().is_some_and(is_same))
-    }
-}
-
 /// Converts the error into a startup error with advice.
 fn explained(error: AdminError) -> Box<dyn Error + Send + Sync> {
     match error {
@@ -102,11 +89,11 @@ fn serve(node: &Node, control: Option<Control>) -> Result<(), AdminError> {
             match admin {
                 Ok(admin) => {
                     let handle = admin.rollout();
-                    ROLLOUTS.lock().push(handle.clone());
+                    handle.set_registered(true);
                     // The thread that started the node is blocked on this.
                     let _ = opened.send(Ok(()));
                     admin.serve().await;
-                    ROLLOUTS.lock().retain(|it| !Arc::ptr_eq(&it.rollout, &handle.rollout));
+                    handle.set_registered(false);
                 }
                 Err(error) => _ = opened.send(Err(error)),
             }
@@ -156,6 +143,7 @@ fn open(node: &Node, control: &Control) -> Result<Admin, AdminError> {
 mod tests {
     use super::*;
     use crate::ApplyOptions;
+    use crate::FleetRollout;
 
     #[tokio::test]
     async fn an_embedded_server_has_a_rollout_until_it_stops() {

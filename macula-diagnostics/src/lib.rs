@@ -16,6 +16,9 @@
 //! [`events`] records a node's recent events. With the feature `otel`, [`spans`] traces messages and calls,
 //! and `telemetry` exports the spans to an OpenTelemetry collector.
 //!
+//! [`supervisor`] restarts failed tasks and reports their state, [`usage`] measures traffic and disk writes, and [`sites`]
+//! holds a server's knowledge of its sites.
+//!
 //! Applications normally use these diagnostics through `Node` in the `macula` crate.
 //!
 //! # Example
@@ -48,12 +51,15 @@ mod finding;
 pub mod health;
 pub mod probe;
 #[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
+pub mod sites;
 pub mod spans;
 pub mod startup;
+pub mod supervisor;
 mod sys;
 #[cfg(feature = "otel")]
 pub mod telemetry;
 pub mod text;
 pub mod trace;
+pub mod usage;
 
 pub use finding::{Finding, Severity, worst};

@@ -21,11 +21,11 @@ const REVIEW_OBJECTS: usize = 256;
 /// The users' charges for the state of one realm.
 pub struct StateUsage {
     state: State,
-    ledger: Mutex<StateLedger>,
+    table: Mutex<UsageTable>,
 }
 
 #[derive(Default)]
-struct StateLedger {
+struct UsageTable {
     charges: BTreeMap<UserObject, Charge>,
     /// The entry after which the next review starts.
     reviewed: Option<UserObject>,
@@ -45,7 +45,7 @@ pub struct StateReservation<'a> {
 
 impl StateUsage {
     pub fn new(state: State) -> Self {
-        Self { state, ledger: Mutex::default() }
+        Self { state, table: Mutex::default() }
     }
 
     /// Releases the charges for some of the objects that have shrunk, expired or been deleted elsewhere.
@@ -84,14 +84,14 @@ impl StateUsage {
 
     /// Visits each charge with the name of its object.
     pub fn for_each(&self, visit: &mut dyn FnMut(&str, &Charge)) {
-        for ((_, name), charge) in &self.ledger.lock().charges {
+        for ((_, name), charge) in &self.table.lock().charges {
             visit(name.as_str(), charge);
         }
     }
 
     /// Reinstates a charge from before a restart.
     pub fn restore(&self, name: Name, charge: Charge) {
-        self.ledger.lock().charges.entry((charge.user().into(), name)).or_insert(charge);
+        self.table.lock().charges.entry((charge.user().into(), name)).or_insert(charge);
     }
 
     pub fn size(&self, name: &Name) -> u64 {
@@ -99,21 +99,21 @@ impl StateUsage {
     }
 
     fn review_next(&self, quota: &Quota, objects: usize) {
-        let mut ledger = self.ledger.lock();
-        let total = ledger.total.get_or_insert_with(|| quota.total().charge(0));
+        let mut table = self.table.lock();
+        let total = table.total.get_or_insert_with(|| quota.total().charge(0));
         total.set(self.state.status().map_or(0, |status| status.bytes as u64));
-        for _ in 0..objects.min(ledger.charges.len()) {
-            let after = ledger.reviewed.take().map_or(Bound::Unbounded, Bound::Excluded);
-            let next = ledger.charges.range((after, Bound::Unbounded)).next();
-            let Some((object, _)) = next.or_else(|| ledger.charges.first_key_value()) else { return };
+        for _ in 0..objects.min(table.charges.len()) {
+            let after = table.reviewed.take().map_or(Bound::Unbounded, Bound::Excluded);
+            let next = table.charges.range((after, Bound::Unbounded)).next();
+            let Some((object, _)) = next.or_else(|| table.charges.first_key_value()) else { return };
             let object = object.clone();
-            ledger.cap(&object, self.size(&object.1));
-            ledger.reviewed = Some(object);
+            table.cap(&object, self.size(&object.1));
+            table.reviewed = Some(object);
         }
     }
 }
 
-impl StateLedger {
+impl UsageTable {
     fn cap(&mut self, object: &UserObject, bytes: u64) {
         if bytes == 0 {
             self.charges.remove(object);
@@ -128,11 +128,11 @@ impl Drop for StateReservation<'_> {
         let bytes = self.usage.size(&self.object.1);
         // Growth beyond the reservation comes from concurrent changes.
         let growth = bytes.saturating_sub(self.bytes_before).min(self.of_user.amount());
-        let mut ledger = self.usage.ledger.lock();
+        let mut table = self.usage.table.lock();
         if growth > 0 {
             let new = || self.of_user.account().charge(0);
-            ledger.charges.entry(self.object.clone()).or_insert_with(new).add(growth);
+            table.charges.entry(self.object.clone()).or_insert_with(new).add(growth);
         }
-        ledger.cap(&self.object, bytes);
+        table.cap(&self.object, bytes);
     }
 }

@@ -197,11 +197,11 @@ impl SessionWriter {
 
     /// Stores a queued delivery. Once it is on disk, the session `then` is notified.
     pub(crate) fn queued(&self, delivery: Delivery, receipt: Receipt, then: Option<Weak<dyn StoredSession>>) {
-        let is_held = matches!(receipt, Receipt::PromptClient(_));
+        let is_unwritten = matches!(receipt, Receipt::PromptClient(_));
         let (urgency, promised) = receipt.into_parts();
         let place = (self.session, delivery.number);
         let queued = Queued { delivery, is_received: false, may_be_stored: false, promised, then };
-        if is_held {
+        if is_unwritten {
             return self.shared.hold(place, queued);
         }
         self.shared.change_with(urgency, |pending| pending.queues.insert(place, Some(queued)));

@@ -115,6 +115,7 @@
 
 mod accusation;
 mod admission;
+mod any;
 #[cfg(test)]
 mod attack_test;
 mod codec;
@@ -165,6 +166,9 @@ mod updates;
 
 pub use accusation::Accusation;
 pub use admission::Voucher;
+pub use any::MembershipLayer;
+#[doc(hidden)]
+pub use any::{AnyMembership, CustomMembership};
 pub use codec::Decoded;
 pub use config::{ConfigError, PACKET_BYTES_MAX, SwimConfig};
 pub use deprecated::*;

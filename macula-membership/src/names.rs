@@ -198,6 +198,15 @@ impl Stream for EventReceiver {
     }
 }
 
+/// The reserved tag that carries the node's release, for members that have no connection to it.
+pub const VERSION_TAG: &str = "@ver";
+
+/// Returns the release in a member's raw tags, if it is fit to be shown.
+pub fn version_of(tags: &Tags) -> Option<&str> {
+    let is_valid = |text: &&str| text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    tags.get(VERSION_TAG).map(String::as_str).filter(is_valid)
+}
+
 #[cfg(test)]
 mod tests {
     use macula_proto::{Contact, Timestamp};

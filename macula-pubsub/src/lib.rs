@@ -180,6 +180,8 @@ pub use retain::store::{
     FoundValue, LastValues, STORED_VALUE_BYTES_MAX, StoreFuture, StoredValue, StoredValueReader, StoredValues,
 };
 pub use retain::values::{Retained, RetainedFound, RetainedMessage};
+#[doc(hidden)]
+pub use scope::gate::{NOT_IMPORTED, ScopeGate};
 pub use scope::{Scope, ScopeRules};
 pub use send::context::{MissHandler, SendContext};
 pub use send::outcome::{Acknowledged, MissReason, Missed, Published};

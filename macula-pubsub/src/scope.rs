@@ -10,6 +10,8 @@
 //!
 //! All layers use mesh names, and only a gateway shows its clients the local ones. This module performs no I/O.
 
+pub(crate) mod gate;
+
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};

@@ -84,6 +84,8 @@ mod spares;
 mod stamp;
 mod status;
 mod store;
+#[doc(hidden)]
+pub mod volunteers;
 mod wall_clock;
 mod watch;
 mod write_acks;

@@ -109,8 +109,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Returns the size at which the log rolls over to a new segment.
-    pub(crate) fn segment_bytes(&self) -> u64 {
+    /// Returns the size at which the log rolls over to a new log file.
+    pub(crate) fn log_file_bytes(&self) -> u64 {
         (self.bytes_max.min(self.backlog_bytes_max) / 16).clamp(4 * 1024, 8 * MIB)
     }
 

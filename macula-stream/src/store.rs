@@ -15,7 +15,7 @@
 //!
 //! The log is synced only when a publisher or a peer waits for that, or when a backlog is a second old. If the
 //! subscribers answer promptly, the kernel decides when a write reaches the disk, and a message that is only for
-//! gateways is [not written at all](held).
+//! gateways is [not written at all](unlogged).
 //!
 //! The log is not a redb table, because a B-tree rewrites several pages per commit, which wears out an SD
 //! card. Here a message costs its own size in writes.
@@ -26,7 +26,6 @@ mod commit;
 mod disk;
 mod files;
 mod frame;
-mod held;
 mod ids;
 mod ledger;
 mod losses;
@@ -41,6 +40,7 @@ mod shares;
 mod space;
 mod state;
 mod tally;
+mod unlogged;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -123,15 +123,16 @@ impl Store {
     /// Removes the entries up to `offset` from a reader's queue; see [`Ledger::advance`].
     pub(crate) fn acknowledge(&self, reader: ReaderId, offset: Offset, next_stored_at: u64) -> u64 {
         let mut ledger = self.ledger();
-        // A held entry is mostly on disk because it was in flight during a sync. Another sync would catch the next one.
-        let was_held = ledger.reader(reader).is_some_and(|it| it.progress.cursor.index >= ledger.last_unheld);
+        // An unlogged entry is mostly on disk because it was in flight during a sync. Another sync would catch the next one.
+        let was_unlogged =
+            ledger.reader(reader).is_some_and(|it| it.progress.cursor.index >= ledger.last_unheld);
         let messages = ledger.advance(reader, offset, next_stored_at);
         // A forwarder's cursor need not be persisted immediately, because the peer discards duplicates.
         if let Some(local) = ledger.reader(reader).map(|it| &it.destination).filter(|it| it.is_local())
             && ledger.changed.contains(&reader)
         {
             match local.definition.is_proxy() {
-                true if was_held => {}
+                true if was_unlogged => {}
                 true => ledger.sync_soon(),
                 false => self.has_acknowledgements.store(true, Relaxed),
             }
@@ -312,7 +313,7 @@ impl Store {
         let cursors = ledger.cursors();
         drop(ledger);
         match files.rescue(cursors) {
-            Ok(Some((segment, bytes))) => self.ledger().shrunk(segment, bytes),
+            Ok(Some((log_file, bytes))) => self.ledger().shrunk(log_file, bytes),
             Ok(None) => {}
             Err(error) => tracing::debug!(%error, "could not free delivered messages on a full disk"),
         }

@@ -471,3 +471,9 @@ impl<T: StreamRx> DynRx for Boxed<T> {
         self.0.stop(code);
     }
 }
+
+/// Aborts a stream that has no handler.
+pub fn reject_stream(mut tx: AnyTx, mut rx: AnyRx) {
+    tx.reset(ResetCode::UNKNOWN);
+    rx.stop(ResetCode::UNKNOWN);
+}

@@ -93,6 +93,7 @@ mod quic;
 mod race;
 mod realm_key;
 #[doc(hidden)]
+pub mod resumable;
 pub mod runtime;
 mod shared_task;
 mod signer;
@@ -106,7 +107,7 @@ mod transport;
 pub mod websocket;
 
 pub use address_book::AddressBook;
-pub use any::{AnyRx, AnyTransport, AnyTx};
+pub use any::{AnyRx, AnyTransport, AnyTx, reject_stream};
 pub use authority::{Authority, AuthorityError};
 pub use batch::FrameBatch;
 pub use claims::{Claims, ClaimsError};

@@ -63,6 +63,7 @@ pub mod gossip;
 pub mod policy;
 mod realm_keys;
 mod status;
+pub mod succession;
 mod ticket;
 mod unsaved;
 

@@ -22,9 +22,10 @@ pub use self::checkup::{Check, Subject, Verdict};
 pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;
 pub use self::metrics::MetricsFormat;
+pub use macula_diagnostics::usage::{LinkTraffic, Usage};
+
 use crate::Operator;
 pub use crate::node::start_check::check_restart;
-pub use crate::usage::{LinkTraffic, Usage};
 
 impl Operator<'_> {
     /// Returns a receiver of the last 150 events of each [`Layer`], followed by all future events.

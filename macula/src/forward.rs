@@ -13,17 +13,14 @@
 //! ```
 
 mod caller;
-mod copy;
 mod departure;
-mod pipe;
 mod site;
-mod window;
 
 use macula_proto::NodeId;
+pub use macula_transport::resumable::ServiceStream;
 
 pub use self::caller::ServiceError;
 use self::departure::Departures;
-pub use self::pipe::ServiceStream;
 use crate::{BoxFuture, Operator};
 
 /// Forwarded TCP connections.

@@ -38,22 +38,20 @@
 //! - A custom layer's metrics are not exported unless the application adds them.
 
 mod directory;
-mod membership;
 mod reject;
 
 use std::fmt;
 use std::sync::Arc;
 
 pub use macula_dht::{Directory, MemoryDirectory, MemoryDirectoryNetwork};
-pub use macula_membership::Membership;
+pub(crate) use macula_membership::AnyMembership;
+pub use macula_membership::{Membership, MembershipLayer};
 use macula_proto::{Clock, Gate, NodeId, Signer};
+pub(crate) use macula_transport::reject_stream;
 pub use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp, Identity, Transport};
-use macula_transport::{ResetCode, StreamRx as _, StreamTx as _};
 
 pub(crate) use self::directory::AnyDirectory;
 pub use self::directory::DirectoryLayer;
-pub(crate) use self::membership::AnyMembership;
-pub use self::membership::MembershipLayer;
 pub(crate) use self::reject::RejectAll;
 use crate::config::Config;
 
@@ -154,10 +152,4 @@ pub(crate) fn check_id(layer: &'static str, expected: NodeId, found: NodeId) -> 
         return Ok(());
     }
     Err(LayerError::WrongId { layer, expected: Box::new(expected), found: Box::new(found) })
-}
-
-/// Aborts a stream that has no handler.
-pub(crate) fn reject_stream(mut tx: AnyTx, mut rx: AnyRx) {
-    tx.reset(ResetCode::UNKNOWN);
-    rx.stop(ResetCode::UNKNOWN);
 }

@@ -136,12 +136,10 @@ pub mod rpc;
 pub mod sites;
 #[cfg(feature = "coordination")]
 pub mod state;
-pub mod supervisor;
 mod sys;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod trace;
-mod usage;
 
 /// The node's data directory and admin socket path. See [`layout`](data_dir::layout) for its entries.
 pub mod data_dir {
@@ -190,6 +188,8 @@ pub use coordination::{Election, Lock, Log};
 pub use deprecated::*;
 #[doc(inline)]
 pub use error::{Error, StartError};
+#[doc(inline)]
+pub use macula_diagnostics::supervisor;
 #[cfg(feature = "otel")]
 pub use macula_diagnostics::telemetry;
 pub use macula_proto::{Name, NodeId, Realm};

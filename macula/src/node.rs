@@ -1,5 +1,6 @@
 //! [`Node`], and the code that starts, wires and stops its layers.
 
+mod admin_socket;
 pub(crate) mod answer;
 pub(crate) mod builder;
 pub(crate) mod clock;
@@ -15,7 +16,8 @@ pub(crate) mod readiness;
 mod reconfigure;
 pub(crate) mod renaming;
 mod restart;
-mod router;
+mod restored;
+pub(crate) mod router;
 mod shutdown;
 pub(crate) mod start_check;
 mod start_time;
@@ -43,7 +45,7 @@ use macula_diagnostics::health::{self, HealthFinding};
 use macula_diagnostics::probe::runtime::RuntimeProbes;
 use macula_membership::names::{self, EventReceiver};
 use macula_membership::{EventError, Member, MemberState, Membership};
-use macula_proto::erase::{Opaque, boxed};
+use macula_proto::erase::{Opaque, WeakOpaque, boxed};
 use macula_proto::{Contact, Events, Key, NodeId, Realm, Signer, Timestamp};
 use macula_transport::{PeerInfo, Transport};
 use macula_trust::CredentialFiles;
@@ -55,13 +57,12 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::{Joined, SeedEntry, SeedError, SeedOrigin, TargetStatus};
-use crate::config::{Config, ConfigError, ConfigLedger, Entry, Raw};
+use crate::config::{Config, ConfigError, Entry, Raw, SavedValues};
 use crate::data_dir::DataDir;
 use crate::error::JoinError;
 use crate::gateway::GatewayHooks;
-use crate::node::builder::NodeBuilder;
+use crate::node::admin_socket::AdminSocket;
 use crate::node::core::Core;
-use crate::node::lifetime::{AdminSocket, LifetimeGuard};
 use crate::node::start_time::StartTime;
 use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::certificates::Certificates;
@@ -135,10 +136,10 @@ pub(crate) struct Inner {
     pub(crate) config: ArcSwap<Config>,
     /// The first configured realm.
     pub(crate) realm: Realm,
-    pub(crate) ledger: ArcSwap<ConfigLedger>,
+    pub(crate) saved_values: ArcSwap<SavedValues>,
     pub(crate) restart: OnceLock<restart::RestartHook>,
     pub(crate) is_restarting: AtomicBool,
-    /// Serialises changes of `config` and `ledger`.
+    /// Serialises changes of `config` and `saved_values`.
     pub(crate) config_lock: Mutex<()>,
     pub(crate) discovery: Arc<Discovery>,
     /// `None` with a custom transport.
@@ -158,7 +159,7 @@ pub(crate) struct Inner {
     pub(crate) signer: Arc<dyn Signer>,
     pub(crate) data: Option<DataDir>,
     pub(crate) started: StartTime,
-    pub(crate) usage: Arc<crate::usage::UsageMeter>,
+    pub(crate) usage: Arc<macula_diagnostics::usage::UsageMeter>,
     pub(crate) runtime: Handle,
     /// Cancelled once the node has stopped, and has released its port and data directory.
     pub(crate) closed: CancellationToken,
@@ -168,13 +169,26 @@ pub(crate) struct Inner {
     pub(crate) departure: undelivered::Departure,
 }
 
+/// A guard shared by all clones of a [`Node`], which stops the node when the last clone is dropped.
+pub(crate) struct LifetimeGuard(WeakOpaque<Inner>);
+
+impl LifetimeGuard {
+    pub(crate) fn of(inner: &Opaque<Inner>) -> Arc<Self> {
+        Arc::new(Self(Opaque::downgrade(inner)))
+    }
+}
+
+impl Drop for LifetimeGuard {
+    fn drop(&mut self) {
+        if let Some(inner) = self.0.upgrade() {
+            inner.admin.close();
+            inner.dropped.cancel();
+        }
+    }
+}
+
 /// Starting and stopping.
 impl Node {
-    /// Returns a builder with the defaults: a temporary identity and a free port.
-    pub fn builder() -> NodeBuilder {
-        NodeBuilder::new()
-    }
-
     /// Starts a node with this configuration. Opens and locks its data directory, and reads or creates its
     /// identity there.
     ///
@@ -322,7 +336,7 @@ impl<'a> Operator<'a> {
 
 /// Membership.
 ///
-/// A node with [seeds](NodeBuilder::seed) joins automatically, and retries until it succeeds. There are three
+/// A node with [seeds](crate::NodeBuilder::seed) joins automatically, and retries until it succeeds. There are three
 /// ways to wait for a mesh:
 ///
 /// | method | completion | use |
@@ -332,7 +346,7 @@ impl<'a> Operator<'a> {
 /// | [`join`](Self::join) | the given address has admitted or refused the node | addresses that are known only at run time |
 impl Node {
     /// Joins a mesh through the node at `host:port`, in one attempt of at most 20 s. Use it for an address
-    /// that is known only at run time. The builder's [seeds](NodeBuilder::seed) need no such call, and are
+    /// that is known only at run time. The builder's [seeds](crate::NodeBuilder::seed) need no such call, and are
     /// retried.
     ///
     /// ```no_run
@@ -636,7 +650,12 @@ impl Node {
         &self,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Answer<T> {
-        Answer::from_node(self.clone(), Box::pin(work))
+        Answer::on_runtime(
+            self.inner.runtime.clone(),
+            self.inner.closed.clone(),
+            Box::new(self.clone()),
+            Box::pin(work),
+        )
     }
 
     /// Like `on_node`, but fails immediately if `argument` could not be parsed.

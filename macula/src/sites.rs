@@ -5,7 +5,6 @@
 //!
 //! In a mesh without an authority nobody enrols, so a node is listed only while the membership remembers it.
 
-mod audited_config;
 mod metrics;
 mod monitor;
 mod query;
@@ -17,17 +16,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
+use macula_diagnostics::sites::roster::Entry;
+pub use macula_diagnostics::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
+pub use macula_diagnostics::sites::schedule::CUT_OFF_SITES_MIN;
 use macula_membership::{MemberState, Tags};
 use macula_proto::{NodeId, UnixMillis};
 use macula_stream::Backlog;
 use macula_transport::PeerPath;
+pub use macula_trust::succession::ClonedBoard;
 
 pub use self::query::SiteQueryError;
 pub use self::retire::Retirement;
-use crate::node::wiring::sites::roster::Entry;
-pub use crate::node::wiring::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
-pub use crate::node::wiring::sites::schedule::CUT_OFF_SITES_MIN;
-pub use crate::node::wiring::sites::succession::ClonedBoard;
 use crate::{Answer, Operator};
 
 /// A node in the list of sites, as far as this node knows it.
@@ -113,13 +112,6 @@ impl fmt::Display for SiteState {
     }
 }
 
-impl BacklogSize {
-    fn add(&mut self, backlog: &Backlog) {
-        self.messages += backlog.messages;
-        self.bytes += backlog.bytes;
-    }
-}
-
 impl crate::Node {
     /// Connects the layers of a new node to this module.
     pub(crate) fn serve_sites(&self) {
@@ -163,7 +155,7 @@ impl Operator<'_> {
         let mut sites = self.site_states();
         let mut backlogs = BTreeMap::<NodeId, BacklogSize>::new();
         for backlog in self.backlogs().iter().filter(|backlog| !backlog.is_local) {
-            backlogs.entry(backlog.moved_to.unwrap_or(backlog.owner)).or_default().add(backlog);
+            add_backlog(backlogs.entry(backlog.moved_to.unwrap_or(backlog.owner)).or_default(), backlog);
         }
         let versions = self.member_versions();
         for site in &mut sites {
@@ -221,4 +213,9 @@ impl Operator<'_> {
         let roster = self.node.inner.sites.updated();
         roster.entries().iter().filter(|(id, _)| !store.is_retired(id)).map(describe).collect()
     }
+}
+
+const fn add_backlog(total: &mut BacklogSize, backlog: &Backlog) {
+    total.messages += backlog.messages;
+    total.bytes += backlog.bytes;
 }

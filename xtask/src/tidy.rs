@@ -6,11 +6,11 @@
 mod architecture;
 mod cycles;
 mod exhaustive;
-mod facade;
 mod layers;
 mod lines;
 mod links;
 pub(crate) mod metadata;
+mod size;
 mod slim;
 
 use std::fmt;
@@ -48,14 +48,14 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     let mut findings = Vec::new();
     let mut imports = cycles::Imports::default();
     let mut links = links::Links::default();
-    let mut methods = facade::MethodCounts::default();
+    let mut sizes = size::Sizes::default();
     for path in &files {
         // Skip binary files and uncommitted deletions.
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
         links.add(path, &text);
         if !generated(&text) {
             imports.add(path, &text);
-            methods.add(path, &text);
+            sizes.add(path, &text);
             findings.extend(lines::check(path, &text));
             findings.extend(released.iter().flat_map(|released| exhaustive::check(path, &text, released)));
         }
@@ -64,7 +64,7 @@ pub(crate) fn run(root: &Path) -> Result<(), String> {
     let tolerated = std::fs::read_to_string(root.join(cycles::TOLERATED)).unwrap_or_default();
     findings.extend(imports.check(&tolerated));
     findings.extend(links.check(&files));
-    findings.extend(methods.check());
+    findings.extend(sizes.check());
     findings.extend(layers::check(&packages));
     findings.extend(architecture::check(page.as_deref(), &packages));
     findings.extend(slim::check(&slim::tree(root)?));

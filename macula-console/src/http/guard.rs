@@ -1,27 +1,34 @@
 //! Authentication and cross-site protection for requests over HTTP.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue};
-use axum::middleware::Next;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use macula::authorization::{AdminLevel, Principal};
 use macula::{Error, Node};
 use macula_http::ConnectionInfo;
 use macula_http::headers::{check_host, check_page, credentials, finish_response, text};
 
+use super::cookies::cookie;
 use super::sessions::Credential;
-use crate::access::{code_caller, token_caller};
 use crate::api::SignedInBy;
-use crate::caller::{Caller, level, unauthorized};
+use crate::caller::{Caller, code_caller, level, token_caller, unauthorized};
 use crate::failure::Failure;
 use crate::shared::Shared;
 
+/// Returns the routes for a new HTTP listener, behind the guard.
+pub(crate) fn guarded_router(shared: &Arc<Shared>) -> Router {
+    // Start recording now, so that charts have data when the console is opened.
+    shared.sources.history.begin(&shared.node);
+    (shared.router)(shared.clone()).layer(from_fn_with_state(shared.clone(), guard))
+}
+
 /// Middleware that identifies the caller. Each route checks the access level itself.
-pub(super) async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
+async fn guard(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
     let response = match admit(&shared, &head, Attempt::First) {
         Ok(caller) => {
@@ -132,32 +139,4 @@ fn session_caller(
         Credential::Token(id) => token_caller(node, &shared.http_server.tokens.get(&id)?),
     };
     Some(Caller { expires_ms, ..caller })
-}
-
-/// The value of a `Set-Cookie` header.
-pub(crate) type Cookie = HeaderValue;
-
-/// Returns the value of this node's session cookie.
-pub(crate) fn cookie(headers: &HeaderMap, node: &Node) -> Option<String> {
-    let name = cookie_name(node);
-    // The header also has the cookies of other applications on this host, which may contain any bytes.
-    let pairs =
-        headers.get_all("cookie").iter().flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
-    let mut pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
-    pairs.find(|(found, _)| *found == name).map(|(_, value)| value.to_owned())
-}
-
-/// Builds the session cookie. It is hidden from scripts and not sent with cross-site requests.
-pub(crate) fn new_cookie(node: &Node, value: &str, lifetime: Duration, is_encrypted: bool) -> Cookie {
-    let name = cookie_name(node);
-    let age = lifetime.as_secs();
-    let secure = if is_encrypted { "; Secure" } else { "" };
-    let cookie = format!("{name}={value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}");
-    cookie.try_into().expect("names and secrets are ASCII letters, digits, `-` and `_`")
-}
-
-/// Includes the node id, because browsers share cookies between all ports of a host and a machine may run
-/// several nodes.
-fn cookie_name(node: &Node) -> String {
-    format!("macula-{}", node.node_id().short())
 }

@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use axum::Router;
 use axum::http::StatusCode;
-use axum::middleware::from_fn_with_state;
-use macula::Node;
 use macula::config::tls_files::certified_key;
 use macula::data_dir::file::is_pipe;
+use macula::{Node, WeakNode};
 use macula_http::{
     Certificates, ConnectionLimits, OpenStreams, PlaintextPolicy, Port, SignInLimiter, Tls, TooManyFailures,
     serve_http,
@@ -21,14 +21,12 @@ use prometheus_client::metrics::counter::Counter;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::guard::guard;
 use super::sessions::Sessions;
 use super::tokens::Tokens;
 use crate::AdminError;
 use crate::api::{self, ErrorCode};
 use crate::caller::unauthorized;
 use crate::failure::Failure;
-use crate::shared::Shared;
 
 /// Interval between checks for changes to the configuration or certificate.
 const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,6 +46,9 @@ const CONNECTIONS_PER_SOURCE_MAX: usize = 64;
 
 /// Name of the listener in log messages.
 const NAME: &str = "the web console";
+
+/// Builds the router for a new listener.
+type Routes<'a> = &'a (dyn Fn() -> Router + Sync);
 
 pub(crate) struct HttpServer {
     pub(crate) tokens: Tokens,
@@ -109,13 +110,13 @@ impl HttpServer {
     }
 
     /// Starts listening on `admin.http`, or on the previous console port if browsers are still signed in.
-    pub(crate) fn start(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
+    pub(crate) fn start(&self, routes: Routes<'_>, node: &Node) -> Result<(), AdminError> {
         node.operator().add_metrics("http", |registry| {
             self.places.register(registry);
             self.sign_in_limiter.register(registry);
             registry.register("sign_ins", "Successful browser sign-ins", self.signed_in.clone());
         });
-        match self.open_first(shared, node) {
+        match self.open_first(routes, node) {
             Err(error) if node.operator().config().supervision.partial_start => {
                 macula::admin::set_http_error(node, Some(error.to_string()));
                 Ok(())
@@ -124,7 +125,7 @@ impl HttpServer {
         }
     }
 
-    fn open_first(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
+    fn open_first(&self, routes: Routes<'_>, node: &Node) -> Result<(), AdminError> {
         let config = node.operator().config();
         if let (None, Some(chain)) = (config.admin.http, &config.admin.https_cert_file) {
             // No listener needs the files yet, but report errors in them at startup.
@@ -134,9 +135,9 @@ impl HttpServer {
             }
         }
         let opened = match (node.operator().config().admin.http, self.sessions.port()) {
-            (Some(wanted), _) => Some(self.listen(shared, node, wanted, Some(wanted))?),
+            (Some(wanted), _) => Some(self.listen(routes, node, wanted, Some(wanted))?),
             // Another process may have taken the port. `macula_ctl console` then opens a new one.
-            (None, Some(port)) => self.listen(shared, node, loopback(port), None).ok(),
+            (None, Some(port)) => self.listen(routes, node, loopback(port), None).ok(),
             (None, None) => None,
         };
         *self.open.lock() = opened;
@@ -144,13 +145,13 @@ impl HttpServer {
     }
 
     /// Applies configuration changes periodically until the node closes.
-    pub(crate) async fn watch_config(&self, shared: &Arc<Shared>, closed: CancellationToken) {
+    pub(crate) async fn watch_config(&self, routes: Routes<'_>, node: &WeakNode, closed: CancellationToken) {
         let mut last_error = String::new();
         while closed.run_until_cancelled(tokio::time::sleep(CONFIG_CHECK_INTERVAL)).await.is_some() {
-            let Some(node) = shared.node.upgrade() else { return };
+            let Some(node) = node.upgrade() else { return };
             self.tokens.retry_save();
             self.streams.recheck();
-            let port = self.change(shared, &node).await;
+            let port = self.change(routes, &node).await;
             macula::admin::set_http_error(&node, port.as_ref().err().map(ToString::to_string));
             let now = match port.and(self.reload_certificate()) {
                 Ok(()) => String::new(),
@@ -186,7 +187,7 @@ impl HttpServer {
     }
 
     /// Opens, moves or closes the listener to match `admin.http`.
-    pub(crate) async fn change(&self, shared: &Arc<Shared>, node: &Node) -> Result<(), AdminError> {
+    pub(crate) async fn change(&self, routes: Routes<'_>, node: &Node) -> Result<(), AdminError> {
         let _one_at_a_time = self.changing.lock().await;
         let wanted = node.operator().config().admin.http;
         if self.open.lock().as_ref().and_then(|open| open.wanted) == wanted {
@@ -197,7 +198,7 @@ impl HttpServer {
             return Ok(());
         };
         let had = self.open.lock().as_ref().map(|open| open.at.port());
-        let mut opened = self.listen(shared, node, addr, wanted);
+        let mut opened = self.listen(routes, node, addr, wanted);
         if had == Some(addr.port()) {
             // The port is unchanged, so the old listener must close before the new one can bind.
             *self.open.lock() = None;
@@ -206,7 +207,7 @@ impl HttpServer {
                     break;
                 }
                 tokio::time::sleep(REBIND_DELAY).await;
-                opened = self.listen(shared, node, addr, wanted);
+                opened = self.listen(routes, node, addr, wanted);
             }
         }
         *self.open.lock() = Some(opened?);
@@ -215,7 +216,7 @@ impl HttpServer {
 
     fn listen(
         &self,
-        shared: &Arc<Shared>,
+        routes: Routes<'_>,
         node: &Node,
         addr: SocketAddr,
         wanted: Option<SocketAddr>,
@@ -234,9 +235,7 @@ impl HttpServer {
         let listener = TcpListener::from_std(listener).map_err(failed)?;
         let at = listener.local_addr().map_err(failed)?;
         let stop = node.closed().child_token();
-        let router = (shared.router)(shared.clone()).layer(from_fn_with_state(shared.clone(), guard));
-        // Start recording now, so that charts have data when the console is opened.
-        shared.sources.history.begin(&shared.node);
+        let router = routes();
         let tls = self.tls.clone();
         let places = self.places.clone();
         let closing = stop.clone();
@@ -291,13 +290,13 @@ impl HttpServer {
     /// for `opens`.
     pub(crate) fn link(
         &self,
-        shared: &Arc<Shared>,
+        routes: Routes<'_>,
         node: &Node,
         opens: bool,
     ) -> Result<api::ConsoleLink, Failure> {
         let mut open = self.open.lock();
         if open.is_none() {
-            let opened = self.listen(shared, node, loopback(0), None);
+            let opened = self.listen(routes, node, loopback(0), None);
             let opened = opened.map_err(|error| Failure::new(ErrorCode::Internal, error))?;
             self.sessions.save_port(opened.at.port());
             *open = Some(opened);

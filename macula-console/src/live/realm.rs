@@ -9,9 +9,9 @@ use std::time::Duration;
 use macula::{Answer, Error, Node, Realm};
 use serde::Serialize;
 
-use super::source::{Rows, Sources};
+use super::source::Sources;
 use super::topics::TopicsInUse;
-use super::views::{View, rows, view};
+use super::view::{Rows, View, rows, view};
 use crate::failure::Failure;
 use crate::{api, survey};
 

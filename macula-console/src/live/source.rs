@@ -1,28 +1,24 @@
 //! Polling tasks that produce the rows of live views. All tabs that show a view share one task.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::pending;
 use std::mem;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 
 use macula::WeakNode;
+use macula_fleet::FleetRollout;
 use macula_proto::erase::boxed;
 use macula_proto::sort::CollectTree as _;
 use parking_lot::Mutex;
-use serde_json::value::RawValue;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::history::History;
-use super::views::{self, View};
+use super::view::{Rows, View};
 use crate::api::{ErrorCode, ErrorInfo, LiveEvent};
 use crate::failure::Failure;
-use crate::rollout::Rollout;
-
-/// Rows as JSON, by key.
-pub(crate) type Rows = BTreeMap<String, Box<RawValue>>;
 
 /// The result of the latest poll, or `None` before the first one completes.
 type Latest = Option<Result<Arc<Rows>, ErrorInfo>>;
@@ -34,6 +30,9 @@ const ROWS_MAX: usize = 500;
 /// five, most of them shared.
 const SOURCES_MAX: usize = 64;
 
+/// Returns the view that a name and its arguments describe.
+type ViewLookup = fn(&str, &Sources) -> Result<View, Failure>;
+
 /// The registry of running view sources.
 pub(crate) struct Sources {
     /// Metric history, which is recorded even while no tab is open.
@@ -41,7 +40,7 @@ pub(crate) struct Sources {
     /// Number of requests that have cleared retained values. Views of topics look them up again when it changes.
     pub(crate) retained_clears: Arc<AtomicU64>,
     /// The progress of the fleet file, for the view of sites.
-    pub(super) rollout: Arc<Rollout>,
+    pub(super) rollout: FleetRollout,
     /// Running sources by view name.
     used: Mutex<HashMap<String, Weak<Source>>>,
 }
@@ -53,19 +52,19 @@ struct Source {
 }
 
 impl Sources {
-    pub(crate) fn new(rollout: Arc<Rollout>) -> Self {
+    pub(crate) fn new(rollout: FleetRollout) -> Self {
         Self { history: Arc::default(), retained_clears: Arc::default(), rollout, used: Mutex::default() }
     }
 
     /// Subscribes to a view. If the view is unavailable, the subscription reports the error instead of rows,
     /// so that other views still work.
-    pub(super) fn watch(&self, name: String, node: &WeakNode) -> Watched {
-        let source = self.source(&name, node).map_err(Failure::into_info);
+    pub(super) fn watch(&self, name: String, node: &WeakNode, lookup: ViewLookup) -> Watched {
+        let source = self.source(&name, node, lookup).map_err(Failure::into_info);
         let source = source.map(|source| (source.latest.clone(), source));
         Watched { name, source, sent: Sent::Nothing }
     }
 
-    fn source(&self, name: &str, node: &WeakNode) -> Result<Arc<Source>, Failure> {
+    fn source(&self, name: &str, node: &WeakNode, lookup: ViewLookup) -> Result<Arc<Source>, Failure> {
         let mut used = self.used.lock();
         used.retain(|_, source| source.strong_count() > 0);
         if let Some(source) = used.get(name).and_then(Weak::upgrade) {
@@ -75,7 +74,7 @@ impl Sources {
             let why = format!("the limit of {SOURCES_MAX} live views across all tabs is reached");
             return Err(Failure::new(ErrorCode::Overloaded, why).hint(Some("close some tabs")));
         }
-        let view = views::named(name, self)?;
+        let view = lookup(name, self)?;
         let (sender, latest) = watch::channel(None);
         let task = AbortOnDropHandle::new(tokio::spawn(boxed(read(view, node.clone(), sender))));
         let source = Arc::new(Source { latest, _task: task });
@@ -193,6 +192,10 @@ fn difference(view: &str, before: Option<&Rows>, after: &Rows) -> Vec<LiveEvent>
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::value::RawValue;
+
     use proptest::prelude::*;
 
     use super::*;

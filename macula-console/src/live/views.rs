@@ -1,6 +1,5 @@
 //! Definitions of the live views.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -9,12 +8,12 @@ use macula::directory::TableEntry;
 use macula::gateway::{ClientAction, ClientRequest};
 use macula::{Member, Node};
 use serde::Serialize;
-use serde_json::value::to_raw_value;
 use serde_json::{Value, json};
 
 use super::history::{History, Range};
 use super::realm;
-use super::source::{Rows, Sources};
+use super::source::Sources;
+use super::view::{Rows, View, rows, view};
 use crate::api::{self, LiveBucket, LiveCertificate, LiveContact, LiveMember, LiveName};
 use crate::durable::backlogs;
 use crate::failure::Failure;
@@ -26,9 +25,6 @@ use crate::node::{node_status, subscriptions_of, visible_registrations};
 use crate::request::millis;
 use crate::{clients, mesh_clients, plugins, sites};
 
-/// Default polling interval of a view.
-const PERIOD: Duration = Duration::from_secs(1);
-
 /// Polling interval of the view `gateways`, which queries other nodes.
 const GATEWAYS_PERIOD: Duration = Duration::from_secs(3);
 
@@ -37,42 +33,6 @@ const LISTED_SUBSCRIPTIONS_MAX: usize = 3;
 
 /// Smallest change of the wall clock that is treated as an adjustment rather than jitter.
 const CLOCK_SET_MS: u64 = 1000;
-
-type Answer = Pin<Box<dyn Future<Output = Result<Rows, Failure>> + Send>>;
-
-/// A function that reads a view's rows, and its polling interval. It is polled, and its captured state kept,
-/// only while a tab shows the view.
-pub(super) struct View {
-    pub(super) read: Box<dyn Fn(Node) -> Answer + Send + Sync>,
-    pub(super) period: Duration,
-}
-
-impl View {
-    /// Sets the polling interval.
-    pub(super) fn every(self, period: Duration) -> Self {
-        Self { period, ..self }
-    }
-}
-
-pub(super) fn view<F>(read: impl Fn(Node) -> F + Send + Sync + 'static) -> View
-where
-    F: Future<Output = Result<Rows, Failure>> + Send + 'static,
-{
-    View { read: Box::new(move |node| -> Answer { Box::pin(read(node)) }), period: PERIOD }
-}
-
-/// Serializes keyed rows. Rows should hold timestamps rather than ages, so that they do not change on every
-/// poll.
-pub(super) fn rows<K: ToString, R: Serialize>(
-    items: impl IntoIterator<Item = (K, R)>,
-) -> Result<Rows, Failure> {
-    // `collect` would instantiate a sort for each caller.
-    let mut rows = Rows::new();
-    for (key, row) in items {
-        rows.insert(key.to_string(), to_raw_value(&row).expect("all map keys are strings"));
-    }
-    Ok(rows)
-}
 
 /// Returns the view for `spec`, which is a name followed by space-separated arguments.
 pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {

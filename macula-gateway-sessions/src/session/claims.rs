@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::host::Host;
-use super::start::{Held, StartId};
+use super::start::{Postponed, StartId};
 use super::state::Session;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -89,8 +89,8 @@ impl ClaimRounds {
             self.routed(&host).await;
             for claim in round {
                 let mut state = claim.session.state.lock();
-                let (_, held) = state.end_lookup(claim.start, &Arc::default());
-                for Held { incoming, message } in held {
+                let (_, postponed) = state.end_lookup(claim.start, &Arc::default());
+                for Postponed { incoming, message } in postponed {
                     state.enqueue(incoming, &message);
                 }
                 state.presence.wake();

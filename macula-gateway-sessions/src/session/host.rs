@@ -51,7 +51,7 @@ pub struct Host {
     access: Mutex<Option<Access>>,
     by_name: Mutex<BTreeMap<SessionName, Arc<Session>>>,
     active: ActiveNames,
-    /// Held while `active` lacks the names that are being examined.
+    /// Locked while `active` lacks the names that are being examined.
     reviewing: Mutex<()>,
     sequences: Mutex<Sequences>,
     last_id: AtomicU64,

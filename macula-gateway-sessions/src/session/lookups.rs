@@ -51,7 +51,7 @@ impl Lookups {
             if let Ok(output) = timeout(HOLD_TIMEOUT, &mut lookup).await {
                 return output;
             }
-            session.state.lock().release_held();
+            session.state.lock().release_postponed();
             drop(token);
             lookup.await
         }

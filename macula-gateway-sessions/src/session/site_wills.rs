@@ -10,9 +10,9 @@
 //! give a will the same message id, so that subscribers receive it once.
 
 mod correction;
-mod ledger;
 mod message;
 mod server;
+mod table;
 mod uploader;
 
 pub(super) use self::server::serve_wills;

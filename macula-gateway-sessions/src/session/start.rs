@@ -1,7 +1,7 @@
 //! Orders a new subscription's retained values before its live messages. A sans-IO state machine.
 //!
 //! ```text
-//!   begin ── matching messages are held ──► end: retained values, then the held messages
+//!   begin ── matching messages are postponed ──► end: retained values, then the postponed messages
 //! ```
 //!
 //! A value that is published during the lookup is delivered once: as a live message if that arrived after the
@@ -47,7 +47,7 @@ struct Start {
 
 #[derive(Debug)]
 struct Waiting {
-    held: Held,
+    postponed: Postponed,
     /// The latest lookup at its arrival. It never waits for a later one, because the gateway's durable subscription
     /// deletes its own copy when the earlier ones have ended.
     latest: StartId,
@@ -55,9 +55,9 @@ struct Waiting {
     keeps_order: bool,
 }
 
-/// A message that is held until a lookup ends.
+/// A message that is postponed until a lookup ends.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct Postponed {
     pub(super) incoming: Incoming,
     pub(super) message: Message,
 }
@@ -96,7 +96,7 @@ impl Starts {
         self.begun.iter().any(|start| start.is_claim && start.pattern.matches(topic))
     }
 
-    /// Returns whether `message` is a claimed one, for which the held messages wait.
+    /// Returns whether `message` is a claimed one, for which the postponed messages wait.
     pub(super) fn awaits(&self, message: &Message) -> bool {
         self.is_claiming(&message.topic) && OutboxPosition::adoption_of(message) == OutboxPosition::CLAIMED
     }
@@ -113,10 +113,10 @@ impl Starts {
         }
     }
 
-    /// Stops holding messages for the current lookups, and returns the held ones.
-    pub(super) fn release(&mut self) -> Vec<Held> {
+    /// Stops postponing messages for the current lookups, and returns the postponed ones.
+    pub(super) fn release(&mut self) -> Vec<Postponed> {
         self.begun.iter_mut().for_each(|start| _ = start.overtaken.get_or_insert_default());
-        self.waiting.drain(..).map(|waiting| waiting.held).collect()
+        self.waiting.drain(..).map(|waiting| waiting.postponed).collect()
     }
 
     /// Returns whether no lookup is in progress and no delivered value is recorded.
@@ -124,19 +124,19 @@ impl Starts {
         self.begun.is_empty() && self.delivered.is_empty()
     }
 
-    /// Returns whether messages on `topic` have to be held.
+    /// Returns whether messages on `topic` have to be postponed.
     pub(super) fn holds(&self, topic: &Name) -> bool {
         self.begun.iter().any(|start| start.overtaken.is_none() && start.pattern.matches(topic))
     }
 
-    /// Returns the number of held messages.
-    pub(super) const fn held(&self) -> usize {
+    /// Returns the number of postponed messages.
+    pub(super) const fn postponed(&self) -> usize {
         self.waiting.len()
     }
 
     /// Holds a message until the current lookups of its topic have ended, or all current ones if it `keeps_order`.
-    pub(super) fn hold(&mut self, held: Held, keeps_order: bool) {
-        self.waiting.push(Waiting { held, latest: StartId(self.last), keeps_order });
+    pub(super) fn hold(&mut self, postponed: Postponed, keeps_order: bool) {
+        self.waiting.push(Waiting { postponed, latest: StartId(self.last), keeps_order });
     }
 
     /// Returns whether a delivered retained value makes this message a duplicate. Also frees the expired values.
@@ -149,8 +149,8 @@ impl Starts {
     }
 
     /// Ends a lookup with its `values`, sorted by topic. Returns the indices of those to deliver, and the messages
-    /// that are no longer held.
-    pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
+    /// that are no longer postponed.
+    pub(super) fn end(&mut self, id: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Postponed>) {
         let Some(at) = self.begun.iter().position(|start| start.id == id) else { return Default::default() };
         let overtaken = self.begun.remove(at).overtaken.unwrap_or_default();
         if self.begun.is_empty() {
@@ -158,7 +158,7 @@ impl Starts {
         }
         let is_brought = |value: &Message| {
             overtaken.contains(&value.topic)
-                || self.waiting.iter().any(|it| id <= it.latest && brings(&it.held.message, value))
+                || self.waiting.iter().any(|it| id <= it.latest && brings(&it.postponed.message, value))
         };
         let (left_out, to_send): (Vec<usize>, Vec<usize>) =
             (0..values.len()).partition(|at| is_brought(&values[*at]));
@@ -169,7 +169,7 @@ impl Starts {
             .into_iter()
             .partition(|it| self.begun.iter().any(|start| it.waits_for(start)));
         self.waiting = waiting;
-        (to_send, released.into_iter().map(|it| it.held).collect())
+        (to_send, released.into_iter().map(|it| it.postponed).collect())
     }
 }
 
@@ -177,7 +177,7 @@ impl Waiting {
     fn waits_for(&self, start: &Start) -> bool {
         start.overtaken.is_none()
             && start.id <= self.latest
-            && (self.keeps_order || start.pattern.matches(&self.held.message.topic))
+            && (self.keeps_order || start.pattern.matches(&self.postponed.message.topic))
     }
 }
 

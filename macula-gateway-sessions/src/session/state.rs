@@ -27,7 +27,7 @@ use super::presence::Presence;
 use super::queue::{Pushed, Queue};
 use super::replica::Replica;
 use super::spill::Spill;
-use super::start::{Held, StartId, Starts};
+use super::start::{Postponed, StartId, Starts};
 use super::stored::Stored;
 use super::subscriptions::{Subscribed, Subscriptions};
 use super::transfers::Transfers;
@@ -93,7 +93,7 @@ pub(super) struct SessionState {
 #[derive(Default)]
 pub(super) struct Pending {
     pub(super) transfers: Transfers,
-    /// Held for reading while messages are [offered](super::shared) to other members of a group.
+    /// Locked for reading while messages are [offered](super::shared) to other members of a group.
     pub(super) offers: Option<Arc<tokio::sync::RwLock<()>>>,
     /// The first ADOPT directive whose adopted backlogs have all of the session's topics.
     pub(super) first_adoption: u64,
@@ -263,10 +263,10 @@ impl Session {
         (!state.queue.has_room(0), state.presence.is_offline(), state.queue.len())
     }
 
-    /// Queues a subscription's retained values, followed by the messages that were held during the lookup.
+    /// Queues a subscription's retained values, followed by the messages that were postponed during the lookup.
     pub(super) fn start(&self, start: StartId, subscription: &Subscription, found: &RetainedValues) {
         let mut state = self.state.lock();
-        let (to_send, held) = state.end_lookup(start, &found.marks);
+        let (to_send, postponed) = state.end_lookup(start, &found.marks);
         state.subscriptions.set_looked_up(&subscription.pattern, found.looked_up_at);
         // Drop the previous subscription's pending values, or a client could grow the queue by resubscribing
         // without acknowledging.
@@ -277,7 +277,7 @@ impl Session {
             state.queue_retained(subscription, message.clone(), *qos);
         }
         state.defer(&subscription.pattern, &found.deferred);
-        for Held { incoming, message } in held {
+        for Postponed { incoming, message } in postponed {
             state.enqueue(incoming, &message);
         }
         state.presence.wake();
@@ -463,20 +463,22 @@ impl SessionState {
             observed.acknowledge();
             return self.take(incoming, &observed);
         }
-        let keeps_order = self.starts.held() > 0 && incoming.qos > QoS::AtMostOnce;
+        let keeps_order = self.starts.postponed() > 0 && incoming.qos > QoS::AtMostOnce;
         if !keeps_order && !self.starts.holds(&message.topic) || self.starts.awaits(message) {
             self.enqueue(incoming, message);
         } else if self.can_hold() {
-            self.starts.hold(Held { incoming, message: message.clone() }, keeps_order);
+            self.starts.hold(Postponed { incoming, message: message.clone() }, keeps_order);
         } else {
-            self.release_held();
+            self.release_postponed();
             self.enqueue(incoming, message);
         }
     }
 
     /// Queues the messages that wait for lookups of retained values, and lets later ones pass too.
-    pub(super) fn release_held(&mut self) {
-        for Held { incoming, message } in self.starts.allocated().map(Starts::release).unwrap_or_default() {
+    pub(super) fn release_postponed(&mut self) {
+        for Postponed { incoming, message } in
+            self.starts.allocated().map(Starts::release).unwrap_or_default()
+        {
             self.enqueue(incoming, &message);
         }
         self.presence.wake();
@@ -484,11 +486,15 @@ impl SessionState {
 
     /// Returns whether another message can wait for a lookup of retained values.
     pub(super) fn can_hold(&self) -> bool {
-        self.starts.held() < self.queue.limits.messages
+        self.starts.postponed() < self.queue.limits.messages
     }
 
     /// [Ends](Starts::end) a lookup of retained values, and frees the record of lookups if nothing remains in it.
-    pub(super) fn end_lookup(&mut self, start: StartId, values: &Arc<[Message]>) -> (Vec<usize>, Vec<Held>) {
+    pub(super) fn end_lookup(
+        &mut self,
+        start: StartId,
+        values: &Arc<[Message]>,
+    ) -> (Vec<usize>, Vec<Postponed>) {
         let ended = self.starts.end(start, values);
         if self.starts.is_empty() {
             self.starts = LazyBox::new();
@@ -644,13 +650,13 @@ impl SessionState {
         let number = delivery.number;
         let is_owner = self.ownership.follows().is_none();
         // A QoS 2 delivery must keep its number even if the gateway is killed.
-        let is_held = is_owner && delivery.qos == QoS::ExactlyOnce;
+        let is_postponed = is_owner && delivery.qos == QoS::ExactlyOnce;
         self.replicate_number(&delivery);
         if let Some(writer) = &self.stored.writer {
-            if is_held {
+            if is_postponed {
                 self.queue.hold(number);
             }
-            writer.queued(delivery, receipt, is_held.then(|| self.stored.session.clone()));
+            writer.queued(delivery, receipt, is_postponed.then(|| self.stored.session.clone()));
         }
     }
 

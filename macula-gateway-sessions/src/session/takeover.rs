@@ -194,7 +194,7 @@ impl Sessions {
             self.carry_out(&session, state, Decision::End);
             return None;
         }
-        state.release_held();
+        state.release_postponed();
         if state.ownership.follows() == Some(to) {
             // An owner that asks for its session may have lost it, and then has received none of its messages.
             state.subscriptions.age();

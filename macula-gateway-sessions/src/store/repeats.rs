@@ -3,7 +3,7 @@
 //! A delivery that the client has acknowledged is still *repeatable* until the next batch: its entry waits for its deletion,
 //! or another node's outbox has it and only the completed positions say so. A later message that is never written would
 //! not be repeated with it. Its publisher therefore waits for that batch, which is written at once. The batch leaves the
-//! [held](super::held) deliveries out, so one write ends this state.
+//! [unwritten](super::unwritten) deliveries out, so one write ends this state.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;

@@ -35,13 +35,13 @@ use macula_proto::erase::boxed;
 
 #[path = "full_disk.rs"]
 mod full_disk;
-#[path = "held.rs"]
-mod held;
 #[path = "repeats.rs"]
 mod repeats;
 #[cfg(feature = "testing")]
 #[path = "simulated.rs"]
 mod simulated;
+#[path = "unwritten.rs"]
+mod unwritten;
 
 pub(crate) use repeats::Repeatable;
 
@@ -98,7 +98,7 @@ pub(super) struct Shared {
     /// Number of changes to records and subscriptions.
     pub(super) session_changes: AtomicU64,
     pub(super) publishers: Publishers,
-    /// Signals that a [held](held) delivery was completed or has joined the batch.
+    /// Signals that an [`unwritten`] delivery was completed or has joined the batch.
     unheld: Notify,
 }
 
@@ -126,7 +126,7 @@ pub(super) struct Pending {
     /// The time at which the batch is written, once the writer has seen it.
     due_at: Option<Instant>,
     /// Deliveries that are not yet part of any batch.
-    held: held::HeldDeliveries,
+    unwritten: unwritten::UnwrittenDeliveries,
     /// Changed sessions, with `None` for those that have ended.
     pub(super) sessions: BTreeMap<SessionId, Option<Weak<dyn StoredSession>>>,
     /// Changed subscriptions, with `None` for removed ones.
@@ -252,7 +252,7 @@ impl Shared {
         pending.has_news = true;
         pending.urgency = pending.urgency.max(urgency);
         if urgency == Urgency::Prompt {
-            self.release_held(&mut pending);
+            self.release_unwritten(&mut pending);
         }
         let changed = change(&mut pending);
         let has_work = pending.urgency != Urgency::None;
@@ -276,7 +276,7 @@ impl Shared {
 
     /// Waits until all changes so far are on disk, or the attempt to write them has failed.
     pub(super) async fn written(&self) {
-        self.release_held(&mut self.pending.lock());
+        self.release_unwritten(&mut self.pending.lock());
         self.wait_for_batch(Urgency::Prompt).await;
     }
 
@@ -359,13 +359,13 @@ impl Shared {
 
     /// Returns the time at which a write may be due. If that is not after `now`, one is.
     fn schedule(&self, pending: &mut Pending, is_failing: bool, now: Instant) -> Option<Instant> {
-        let held_until = self.expire_held(pending, now);
+        let unwritten_until = self.expire_unwritten(pending, now);
         if is_failing || pending.is_closing {
             return Some(now);
         }
         if pending.is_empty() {
             self.skip_empty(pending);
-            return held_until;
+            return unwritten_until;
         }
         let latest = match pending.urgency {
             Urgency::None | Urgency::Deferred => now + DEFERRAL,
@@ -374,7 +374,7 @@ impl Shared {
         };
         let due_at = latest.min(pending.due_at.unwrap_or(latest));
         pending.due_at = Some(due_at);
-        Some(due_at.min(held_until.unwrap_or(due_at)))
+        Some(due_at.min(unwritten_until.unwrap_or(due_at)))
     }
 
     /// Ends an empty batch. Callers may be waiting for it, if clients have acknowledged all that it contained.
@@ -467,8 +467,9 @@ impl Pending {
 
     /// Returns this batch, and starts the next one.
     fn take_batch(&mut self) -> Self {
-        let held = mem::take(&mut self.held);
-        let next = Self { number: self.number + 1, held, is_closing: self.is_closing, ..Self::default() };
+        let unwritten = mem::take(&mut self.unwritten);
+        let next =
+            Self { number: self.number + 1, unwritten, is_closing: self.is_closing, ..Self::default() };
         mem::replace(self, next)
     }
 
@@ -782,54 +783,5 @@ impl Writer {
 mod journal_tests;
 
 #[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use redb::{Builder, ReadableDatabase as _, ReadableTableMetadata as _};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn corrupt_file_is_quarantined_and_writing_continues() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("gateway.redb");
-        drop(open_tables(&path).unwrap());
-        let database = Some(Builder::new().set_cache_size(0).create(&path).unwrap());
-        let writer = Writer { database, ..Writer::new(&path) };
-        let mut pages = fs::read(&path).unwrap();
-        pages[4096..].fill(0xff);
-        fs::write(&path, pages).unwrap();
-
-        let shared = Shared::start(writer).unwrap();
-        shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
-        tokio::time::timeout(Duration::from_secs(20), shared.written())
-            .await
-            .expect("the writer must survive the damage");
-        shared.close().await;
-        let database = Database::open(&path).unwrap();
-        let seen = database.begin_read().unwrap().open_table(SEEN).unwrap();
-        assert_eq!(seen.len().unwrap(), 1);
-    }
-
-    #[tokio::test]
-    async fn failed_writes_do_not_block_and_are_retried() {
-        let directory = tempfile::tempdir().unwrap();
-        let folder = directory.path().join("missing");
-        let path = folder.join("gateway.redb");
-        let (shared, _) = open(&path).unwrap();
-        shared.change(|pending| pending.seen.insert((SessionId(1), 7), true));
-        tokio::time::timeout(Duration::from_secs(20), shared.written())
-            .await
-            .expect("a failed write must not block callers");
-
-        assert!(shared.failure().is_some() && !shared.is_writable());
-
-        fs::create_dir(folder).unwrap();
-        macula_testkit::wait_until("the write to be retried", || shared.failure().is_none()).await;
-        shared.change(|pending| pending.seen.insert((SessionId(1), 8), true));
-        shared.close().await;
-        let database = Database::open(&path).unwrap();
-        let seen = database.begin_read().unwrap().open_table(SEEN).unwrap();
-        assert_eq!(seen.len().unwrap(), 2);
-    }
-}
+#[path = "writer_test.rs"]
+mod tests;

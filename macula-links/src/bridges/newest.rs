@@ -5,21 +5,21 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Limits on the held messages. The outbox hands out little more than this without confirmations.
-const HELD_MAX: usize = 3_000;
-const HELD_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Limits on the postponed messages. The outbox hands out little more than this without confirmations.
+const POSTPONED_MAX: usize = 3_000;
+const POSTPONED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 #[derive(Default)]
 pub(super) struct Newest {
     /// The position at which the backlog ends, while it is being read.
     backlog_end: Option<u64>,
-    /// The held messages by the index of their mapping, oldest first.
-    held: BTreeMap<usize, VecDeque<Held>>,
+    /// The postponed messages by the index of their mapping, oldest first.
+    postponed: BTreeMap<usize, VecDeque<Postponed>>,
     count: usize,
     bytes: usize,
 }
 
-pub(super) struct Held {
+pub(super) struct Postponed {
     /// The message's number in the outbox.
     pub(super) number: u64,
     /// Its position in the queue on disk.
@@ -29,7 +29,7 @@ pub(super) struct Held {
     pub(super) is_clearing: bool,
 }
 
-/// The fate of a message that is no longer held.
+/// The fate of a message that is no longer postponed.
 pub(super) enum Released {
     Sent(u64),
     Displaced(u64),
@@ -46,14 +46,14 @@ impl Newest {
     }
 
     /// Holds a message of a mapping that keeps `limit` messages, and returns an older one that makes room for it.
-    pub(super) fn hold(&mut self, mapping: usize, limit: u64, message: Held) -> Option<Released> {
+    pub(super) fn hold(&mut self, mapping: usize, limit: u64, message: Postponed) -> Option<Released> {
         self.count += 1;
         self.bytes += message.bytes;
-        let held = self.held.entry(mapping).or_default();
-        held.push_back(message);
-        let is_excess = held.len() as u64 > limit;
-        let oldest =
-            held.pop_front_if(|_| is_excess || self.count > HELD_MAX || self.bytes > HELD_BYTES_MAX)?;
+        let postponed = self.postponed.entry(mapping).or_default();
+        postponed.push_back(message);
+        let is_excess = postponed.len() as u64 > limit;
+        let oldest = postponed
+            .pop_front_if(|_| is_excess || self.count > POSTPONED_MAX || self.bytes > POSTPONED_BYTES_MAX)?;
         self.count -= 1;
         self.bytes -= oldest.bytes;
         // Without room to read further, assume that the rest of the backlog belongs to this mapping.
@@ -66,9 +66,9 @@ impl Newest {
         })
     }
 
-    /// Ends the backlog, and returns the numbers of the held messages in order.
+    /// Ends the backlog, and returns the numbers of the postponed messages in order.
     pub(super) fn finish(&mut self) -> Vec<u64> {
-        let held = std::mem::take(self).held;
-        held.into_values().flatten().map(|message| message.number).collect()
+        let postponed = std::mem::take(self).postponed;
+        postponed.into_values().flatten().map(|message| message.number).collect()
     }
 }

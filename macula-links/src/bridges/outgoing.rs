@@ -16,7 +16,7 @@ use super::config::Bridge;
 use super::convert;
 use super::history::History;
 use super::mapping::Mapping;
-use super::newest::{Held, Newest, Released};
+use super::newest::{Newest, Postponed, Released};
 use super::publication::{Publication, topic_key};
 use super::sender::{Outcome, Sender};
 use super::state::UP;
@@ -328,7 +328,7 @@ impl Outgoing {
                     Some((mapping, limit)) => self.newest.hold(
                         mapping,
                         limit,
-                        Held { number, position, bytes: message.payload.len(), is_clearing },
+                        Postponed { number, position, bytes: message.payload.len(), is_clearing },
                     ),
                     None => Some(Released::Sent(number)),
                 };

@@ -346,7 +346,7 @@ impl Registry {
             }
             match (&verified[..], common_entries.filter(|_| is_single)) {
                 ([only], Some(known)) => {
-                    self.reconciler.reconcile_additions(table, ledger, only.owner, known)
+                    self.reconciler.reconcile_additions(table, ledger, only.owner, known);
                 }
                 (all, _) => self.reconciler.reconcile(
                     table,

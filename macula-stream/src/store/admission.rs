@@ -68,9 +68,9 @@ impl Ledger {
         }
     }
 
-    /// Returns the size at which the log rolls over to a new segment.
-    pub(super) fn segment_bytes(&self) -> u64 {
-        self.limits.segment_bytes().min(self.space.bytes_max() / 16)
+    /// Returns the size at which the log rolls over to a new log file.
+    pub(super) fn log_file_bytes(&self) -> u64 {
+        self.limits.log_file_bytes().min(self.space.bytes_max() / 16)
     }
 
     /// Records the free space on the disk, if it is known.
@@ -91,25 +91,27 @@ impl Ledger {
     }
 
     fn is_full(&self) -> bool {
-        // Exclude unreferenced segments, which are about to be deleted.
-        let needed = || self.state.segments.values().filter(|segment| !segment.ends.is_empty());
+        // Exclude unreferenced log files, which are about to be deleted.
+        let needed = || self.state.log_files.values().filter(|log_file| !log_file.ends.is_empty());
         let bytes_max = self.bytes_max();
-        self.disk_bytes >= bytes_max && needed().map(|segment| segment.bytes).sum::<u64>() >= bytes_max
+        self.disk_bytes >= bytes_max && needed().map(|log_file| log_file.bytes).sum::<u64>() >= bytes_max
     }
 
-    /// Returns the size that the log will have once its obsolete segments are deleted and its sparse ones compacted.
+    /// Returns the size that the log will have once its obsolete log files are deleted and its sparse ones compacted.
     fn needed_bytes(&self) -> u64 {
-        let queued = self.state.queued_bytes_by_segment(|_| true);
-        let needed = self.state.segments.values().zip(queued.into_values());
-        needed.map(|(segment, queued)| if segment.is_sparse(queued) { queued } else { segment.bytes }).sum()
+        let queued = self.state.queued_bytes_by_log_file(|_| true);
+        let needed = self.state.log_files.values().zip(queued.into_values());
+        needed
+            .map(|(log_file, queued)| if log_file.is_sparse(queued) { queued } else { log_file.bytes })
+            .sum()
     }
 
     /// Returns the backlog size up to which a reader loses no messages to a full log. A subscriber that is online may
-    /// lag by a segment.
+    /// lag by a log file.
     fn protected_bytes(&self, reader: &Reader) -> u64 {
-        // Segments shrink as the disk fills up, but the reserve must not.
-        let reserved = self.limits.segment_bytes().min(RESERVED_BYTES);
-        if reader.progress.idle_secs == 0 { self.segment_bytes().max(reserved) } else { reserved }
+        // Log files shrink as the disk fills up, but the reserve must not.
+        let reserved = self.limits.log_file_bytes().min(RESERVED_BYTES);
+        if reader.progress.idle_secs == 0 { self.log_file_bytes().max(reserved) } else { reserved }
     }
 
     /// Drops a reader's oldest messages while its backlog is over its limit, if that is its policy.
@@ -121,13 +123,13 @@ impl Ledger {
         {}
     }
 
-    /// Drops the oldest messages of the largest backlogs until the log has room for another segment.
+    /// Drops the oldest messages of the largest backlogs until the log has room for another log file.
     ///
     /// For the disk's sake, it drops little more than `written_bytes`. Otherwise another program that fills the disk
     /// would empty the backlogs.
     pub(super) fn shrink_log(&mut self, written_bytes: u64) {
         let for_disk = self.space.bytes_max().max(self.needed_bytes().saturating_sub(written_bytes));
-        let target = self.limits.bytes_max.min(for_disk).saturating_sub(self.segment_bytes());
+        let target = self.limits.bytes_max.min(for_disk).saturating_sub(self.log_file_bytes());
         while self.needed_bytes() > target && self.victim().is_some_and(|victim| self.drop_oldest(victim)) {}
         self.space.can_shrink = self.victim().is_some();
     }
@@ -135,7 +137,7 @@ impl Ledger {
     /// Makes room after the disk has rejected a write, unless the room that was made last time has gone to others.
     pub(super) fn shrink_for_full_disk(&mut self) {
         let written = self.buffer.written.bytes;
-        if self.space.shrunk_at.is_none_or(|at| written - at >= self.segment_bytes()) {
+        if self.space.shrunk_at.is_none_or(|at| written - at >= self.log_file_bytes()) {
             self.set_free_bytes(Some(0));
             self.space.shrunk_at = Some(written);
             self.shrink_log(self.buffer.unwritten_bytes());
@@ -145,32 +147,32 @@ impl Ledger {
 
     /// Returns the largest backlog whose oldest messages may be dropped and are not needed by a refusing reader.
     fn victim(&self) -> Option<ReaderId> {
-        let last = *self.state.segments.keys().next_back()?;
+        let last = *self.state.log_files.keys().next_back()?;
         let mut pinned = None;
         let candidates = self.readers().filter(|(id, reader)| {
             reader.queued_bytes() > self.protected_bytes(reader)
                 && self.drops_oldest(reader)
-                && self.state.next_segment(*id, 0).is_some_and(|(first, _)| {
+                && self.state.next_log_file(*id, 0).is_some_and(|(first, _)| {
                     let pinned = pinned.get_or_insert_with(|| {
-                        self.state.queued_bytes_by_segment(|it| !self.drops_oldest(it))
+                        self.state.queued_bytes_by_log_file(|it| !self.drops_oldest(it))
                     });
-                    first != last && self.state.segments[&first].is_sparse(pinned[&first])
+                    first != last && self.state.log_files[&first].is_sparse(pinned[&first])
                 })
         });
         candidates.max_by_key(|(_, reader)| reader.queued_bytes()).map(|(id, _)| id)
     }
 
-    /// Drops a reader's entries up to its next step or the end of its oldest segment. Returns `false` if it has only its
+    /// Drops a reader's entries up to its next step or the end of its oldest log file. Returns `false` if it has only its
     /// newest entries.
     fn drop_oldest(&mut self, id: ReaderId) -> bool {
         let Some(reader) = self.reader(id) else { return false };
-        let last = self.state.segments.keys().next_back().copied();
-        let segment = self.state.next_segment(id, 0).filter(|(first, _)| Some(*first) != last);
-        let segment_end = segment
-            .map(|(number, offset)| Step { offset, stored_at: self.state.segments[&number].last_stored_at });
+        let last = self.state.log_files.keys().next_back().copied();
+        let log_file = self.state.next_log_file(id, 0).filter(|(first, _)| Some(*first) != last);
+        let log_file_end = log_file
+            .map(|(number, offset)| Step { offset, stored_at: self.state.log_files[&number].last_stored_at });
         let droppable = reader.progress.cursor.index + 1..reader.tail.index;
         let step = reader.steps.iter().copied().find(|step| droppable.contains(&step.offset.index));
-        let Some(next) = step.into_iter().chain(segment_end).min_by_key(|step| step.offset.index) else {
+        let Some(next) = step.into_iter().chain(log_file_end).min_by_key(|step| step.offset.index) else {
             return false;
         };
         let dropped = self.advance(id, Offset { ordinal: 0, ..next.offset }, next.stored_at);

@@ -21,12 +21,12 @@ pub(super) struct Buffer {
     pub(super) synced: Mark,
 }
 
-/// A pending write to the segment files.
+/// A pending write to the log's files.
 pub(super) enum Write {
-    /// Appends a record to the last segment.
+    /// Appends a record to the last log file.
     Record(Vec<u8>),
-    /// Starts a new segment.
-    Segment { number: u64, checkpoint: Vec<u8> },
+    /// Starts a new log file.
+    LogFile { number: u64, checkpoint: Vec<u8> },
 }
 
 /// A position in the log.

@@ -1,4 +1,4 @@
-//! Commit planning: decides which records to write, when to sync, and which segments to delete or compact.
+//! Commit planning: decides which records to write, when to sync, and which log files to delete or compact.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -16,28 +16,28 @@ const UNSYNCED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 const SYNC_SOON_TICKS: u8 = 5;
 /// How long written entries are cached, in milliseconds.
 const RECENT_MILLIS: u64 = 2_000;
-/// Amount of reclaimable space allowed before compaction starts, in segments.
-const WASTE_SEGMENTS_MAX: u64 = 2;
-/// Size above which the active segment is replaced once all its entries are delivered and no more arrive.
-const IDLE_SEGMENT_BYTES: u64 = 256 * 1024;
+/// Amount of reclaimable space allowed before compaction starts, in log files.
+const WASTE_LOG_FILES_MAX: u64 = 2;
+/// Size above which the active log file is replaced once all its entries are delivered and no more arrive.
+const IDLE_LOG_FILE_BYTES: u64 = 256 * 1024;
 /// Time without new entries after which that happens, in milliseconds.
-const IDLE_SEGMENT_MILLIS: u64 = 10_000;
+const IDLE_LOG_FILE_MILLIS: u64 = 10_000;
 
 /// A batch of I/O operations for the writer, performed in field order.
 pub(super) struct Commit {
     pub(super) writes: Vec<Write>,
     pub(super) is_synced: bool,
-    /// Numbers of the segments to delete.
+    /// Numbers of the log files to delete.
     pub(super) obsolete: Vec<u64>,
     pub(super) compaction: Option<Compaction>,
     /// Log position after the last of `writes`.
     pub(super) mark: Mark,
 }
 
-/// A plan to rewrite a segment without the entries that no reader needs.
+/// A plan to rewrite a log file without the entries that no reader needs.
 pub(super) struct Compaction {
-    pub(super) segment: u64,
-    /// The output segment: either the segment being compacted or, if it is small, its predecessor.
+    pub(super) log_file: u64,
+    /// The output log file: either the log file being compacted or, if it is small, its predecessor.
     pub(super) target: u64,
     /// Index of each reader's cursor.
     pub(super) cursors: BTreeMap<ReaderId, u64>,
@@ -46,7 +46,8 @@ pub(super) struct Compaction {
 impl Ledger {
     /// Returns whether [`next_commit`](Self::next_commit) may have work.
     pub(super) fn has_work(&self) -> bool {
-        let has_obsolete = self.state.segments.values().rev().skip(1).any(|segment| segment.ends.is_empty());
+        let has_obsolete =
+            self.state.log_files.values().rev().skip(1).any(|log_file| log_file.ends.is_empty());
         let has_changes = !self.buffer.writes.is_empty() || !self.changed.is_empty();
         let is_wanted = self.wants_sync || self.wants_compaction || self.space.wants_check;
         has_changes || has_obsolete || is_wanted || self.failure.is_some()
@@ -64,8 +65,8 @@ impl Ledger {
             self.log_progress();
         }
         let obsolete = self.remove_obsolete();
-        let has_new_segment = self.buffer.writes.iter().any(|write| matches!(write, Write::Segment { .. }));
-        let may_compact = mem::take(&mut self.wants_compaction) || has_new_segment || !obsolete.is_empty();
+        let has_new_log_file = self.buffer.writes.iter().any(|write| matches!(write, Write::LogFile { .. }));
+        let may_compact = mem::take(&mut self.wants_compaction) || has_new_log_file || !obsolete.is_empty();
         let compaction = may_compact.then(|| self.plan_compaction()).flatten();
         // Deletion and compaction depend on the cursors, so the cursors must be synced first.
         let is_synced = mem::take(&mut self.wants_sync)
@@ -75,7 +76,7 @@ impl Ledger {
             || compaction.is_some();
         self.ticks_until_sync.take_if(|_| is_synced);
         if is_synced || !self.buffer.writes.is_empty() {
-            self.release_held();
+            self.release_unlogged();
         }
         if is_synced {
             self.synced_queues.begin_sync(&self.state);
@@ -96,15 +97,15 @@ impl Ledger {
         self.buffer.evict(|_| false);
     }
 
-    /// Updates the segment metadata after a compaction. `bytes` is the new size of the target segment.
+    /// Updates the log file metadata after a compaction. `bytes` is the new size of the target log file.
     pub(super) fn compacted(&mut self, compaction: &Compaction, bytes: u64) {
-        if compaction.target != compaction.segment {
-            self.state.merge_into_previous(compaction.segment);
+        if compaction.target != compaction.log_file {
+            self.state.merge_into_previous(compaction.log_file);
         }
-        if let Some(target) = self.state.segments.get_mut(&compaction.target) {
+        if let Some(target) = self.state.log_files.get_mut(&compaction.target) {
             target.bytes = bytes;
         }
-        self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
+        self.disk_bytes = self.state.log_files.values().map(|log_file| log_file.bytes).sum();
     }
 
     /// Schedules a sync within a few seconds. Each sync costs a page, so a steady flow of messages should need no second
@@ -118,7 +119,7 @@ impl Ledger {
     pub(super) fn tick(&mut self, now: UnixMillis, is_sync_due: bool) {
         self.review_space(self.buffer.last_evicted() < self.buffer.logged.index);
         self.save_losses(now);
-        self.release_idle_segment(now);
+        self.release_idle_log_file(now);
         // After the clock has stepped back, old entries have timestamps in the future.
         self.buffer.evict(|stored_at| now.0.abs_diff(stored_at) > RECENT_MILLIS);
         self.wants_compaction = self.failure.is_none() && self.plan_compaction().is_some();
@@ -142,13 +143,13 @@ impl Ledger {
         }
     }
 
-    /// Starts a new segment if the active one holds only delivered entries, so that it can be deleted.
-    fn release_idle_segment(&mut self, now: UnixMillis) {
-        let Some(last) = self.state.segments.values().next_back() else { return };
-        let is_idle = last.last_stored_at > 0 && now.0.abs_diff(last.last_stored_at) >= IDLE_SEGMENT_MILLIS;
-        let is_large = last.bytes >= IDLE_SEGMENT_BYTES.max(self.segment_bytes_min.unwrap_or(0));
+    /// Starts a new log file if the active one holds only delivered entries, so that it can be deleted.
+    fn release_idle_log_file(&mut self, now: UnixMillis) {
+        let Some(last) = self.state.log_files.values().next_back() else { return };
+        let is_idle = last.last_stored_at > 0 && now.0.abs_diff(last.last_stored_at) >= IDLE_LOG_FILE_MILLIS;
+        let is_large = last.bytes >= IDLE_LOG_FILE_BYTES.max(self.log_file_bytes_min.unwrap_or(0));
         if self.failure.is_none() && is_idle && is_large && last.ends.is_empty() {
-            self.start_segment();
+            self.start_log_file();
         }
     }
 
@@ -162,12 +163,12 @@ impl Ledger {
         cursors
     }
 
-    /// Records that a segment's file has shrunk by `bytes`.
-    pub(super) fn shrunk(&mut self, segment: u64, bytes: u64) {
-        if let Some(segment) = self.state.segments.get_mut(&segment) {
-            segment.bytes = segment.bytes.saturating_sub(bytes);
+    /// Records that a log file's file has shrunk by `bytes`.
+    pub(super) fn shrunk(&mut self, log_file: u64, bytes: u64) {
+        if let Some(log_file) = self.state.log_files.get_mut(&log_file) {
+            log_file.bytes = log_file.bytes.saturating_sub(bytes);
         }
-        self.disk_bytes = self.state.segments.values().map(|segment| segment.bytes).sum();
+        self.disk_bytes = self.state.log_files.values().map(|log_file| log_file.bytes).sum();
     }
 
     /// Marks every reader's idle time to be persisted by the next commit. Idle times are normally persisted hourly.
@@ -189,29 +190,29 @@ impl Ledger {
     }
 
     fn remove_obsolete(&mut self) -> Vec<u64> {
-        let Some(&last) = self.state.segments.keys().next_back() else { return Vec::new() };
-        let obsolete = self.state.segments.extract_if(..last, |_, segment| segment.ends.is_empty());
+        let Some(&last) = self.state.log_files.keys().next_back() else { return Vec::new() };
+        let obsolete = self.state.log_files.extract_if(..last, |_, log_file| log_file.ends.is_empty());
         let (numbers, sizes): (Vec<u64>, Vec<u64>) =
-            obsolete.map(|(number, segment)| (number, segment.bytes)).unzip();
+            obsolete.map(|(number, log_file)| (number, log_file.bytes)).unzip();
         self.disk_bytes -= sizes.iter().sum::<u64>();
         numbers
     }
 
-    /// Selects a mostly obsolete segment to compact. Without compaction, an offline subscriber to a low-traffic
-    /// topic would prevent all other messages in its segments from being deleted.
+    /// Selects a mostly obsolete log file to compact. Without compaction, an offline subscriber to a low-traffic
+    /// topic would prevent all other messages in its log files from being deleted.
     fn plan_compaction(&self) -> Option<Compaction> {
-        let segment_bytes = self.segment_bytes();
-        let mut queued = self.state.queued_bytes_by_segment(|_| true);
+        let log_file_bytes = self.log_file_bytes();
+        let mut queued = self.state.queued_bytes_by_log_file(|_| true);
         queued.pop_last();
-        let bytes = |number: u64| self.state.segments[&number].bytes;
-        queued.retain(|number, queued| self.state.segments[number].is_sparse(*queued));
+        let bytes = |number: u64| self.state.log_files[&number].bytes;
+        queued.retain(|number, queued| self.state.log_files[number].is_sparse(*queued));
         let waste: u64 = queued.iter().map(|(number, queued)| bytes(*number) - queued).sum();
-        let segment = *queued.keys().next().filter(|_| waste > WASTE_SEGMENTS_MAX * segment_bytes)?;
-        let previous = self.state.segments.range(..segment).next_back();
-        let small = previous.filter(|(_, previous)| previous.bytes < segment_bytes / 4);
+        let log_file = *queued.keys().next().filter(|_| waste > WASTE_LOG_FILES_MAX * log_file_bytes)?;
+        let previous = self.state.log_files.range(..log_file).next_back();
+        let small = previous.filter(|(_, previous)| previous.bytes < log_file_bytes / 4);
         Some(Compaction {
-            segment,
-            target: small.map_or(segment, |(number, _)| *number),
+            log_file,
+            target: small.map_or(log_file, |(number, _)| *number),
             cursors: self.cursors(),
         })
     }

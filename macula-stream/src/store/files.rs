@@ -1,4 +1,4 @@
-//! Blocking I/O on the segment files: appending, deleting, compacting and reading.
+//! Blocking I/O on the log's files: appending, deleting, compacting and reading.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -7,35 +7,35 @@ use std::sync::Arc;
 use super::buffer::Write;
 use super::commit::Compaction;
 use super::disk::Disk;
-use super::frame::{Scanner, SegmentFile};
+use super::frame::{LogFileContent, Scanner};
 use super::record::{Change, Entry, ReaderId, Tag};
 use super::rescue::{RESERVE_BYTES, RESERVE_FILE, create_reserve, without_delivered};
 
-/// Name under which a compacted segment is written before it replaces the original.
+/// Name under which a compacted log file is written before it replaces the original.
 pub(super) const STAGING_FILE: &str = "compacted.tmp";
 
 pub(super) struct Files {
     disk: Box<dyn Disk>,
-    segments: BTreeMap<u64, SegmentFile>,
-    /// The segments with unsynced data, oldest first. The last segment is always among them.
+    log_files: BTreeMap<u64, LogFileContent>,
+    /// The log files with unsynced data, oldest first. The last log file is always among them.
     tails: VecDeque<Tail>,
-    /// The newest segment whose checkpoint has been synced. Older segments are only needed for their entries.
+    /// The newest log file whose checkpoint has been synced. Older log files are only needed for their entries.
     checkpointed: u64,
-    /// Segments pending deletion.
+    /// Log files pending deletion.
     obsolete: BTreeSet<u64>,
     /// Number of compactions so far. A compaction invalidates all [`Bookmark`]s.
     pub(super) compactions: u64,
-    /// File positions at which earlier reads began, by segment and entry index. A consumer that attaches for each
-    /// batch has no bookmark, and would otherwise scan the segment from its start every time.
+    /// File positions at which earlier reads began, by log file and entry index. A consumer that attaches for each
+    /// batch has no bookmark, and would otherwise scan the log file from its start every time.
     positions: BTreeMap<(u64, u64), u64>,
     has_reserve: bool,
     /// The cursors at the last attempt to [rescue](Self::rescue) the log.
     rescued_at: BTreeMap<ReaderId, u64>,
 }
 
-/// The unsynced end of a segment. It is kept because the kernel may discard dirty pages if a sync fails.
+/// The unsynced end of a log file. It is kept because the kernel may discard dirty pages if a sync fails.
 struct Tail {
-    file: SegmentFile,
+    file: LogFileContent,
     synced_bytes: u64,
     unsynced: Vec<u8>,
     /// Length of the prefix of `unsynced` that has been written.
@@ -46,20 +46,20 @@ struct Tail {
     has_new_name: bool,
 }
 
-/// Cached file position of a reader, which avoids rescanning the segment on the next read.
+/// Cached file position of a reader, which avoids rescanning the log file on the next read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bookmark {
-    segment: u64,
+    log_file: u64,
     compactions: u64,
     position: u64,
 }
 
-/// Parameters of a read from a segment.
+/// Parameters of a read from a log file.
 pub(super) struct Query {
     pub(super) reader: ReaderId,
     /// The id with which the reader's entries are tagged.
     pub(super) tag: ReaderId,
-    pub(super) segment: u64,
+    pub(super) log_file: u64,
     /// Exclusive lower bound on the entry index.
     pub(super) after: u64,
     /// Inclusive upper bound on the entry index.
@@ -68,20 +68,20 @@ pub(super) struct Query {
 }
 
 impl Files {
-    /// Resumes writing to a recovered log. The last segment must be `last_bytes` long and fully synced.
+    /// Resumes writing to a recovered log. The last log file must be `last_bytes` long and fully synced.
     pub(super) fn new(
         disk: Box<dyn Disk>,
-        segments: BTreeMap<u64, SegmentFile>,
+        log_files: BTreeMap<u64, LogFileContent>,
         checkpointed: u64,
         last_bytes: u64,
     ) -> Self {
-        let tails = segments.values().next_back().map(|last| Tail::new(*last, last_bytes));
+        let tails = log_files.values().next_back().map(|last| Tail::new(*last, last_bytes));
         let tails = tails.into_iter().collect();
         let has_reserve =
             disk.list().is_ok_and(|files| files.contains(&(RESERVE_FILE.into(), RESERVE_BYTES)));
         Self {
             disk,
-            segments,
+            log_files,
             tails,
             checkpointed,
             obsolete: BTreeSet::new(),
@@ -96,12 +96,12 @@ impl Files {
     pub(super) fn append(&mut self, writes: Vec<Write>, is_synced: bool) -> io::Result<()> {
         for write in writes {
             match write {
-                Write::Record(record) => self.tails.back_mut().expect("a segment comes first").push(&record),
-                Write::Segment { number, checkpoint } => {
-                    let file = SegmentFile { number, salt: rand::random() };
+                Write::Record(record) => self.tails.back_mut().expect("a log file comes first").push(&record),
+                Write::LogFile { number, checkpoint } => {
+                    let file = LogFileContent { number, salt: rand::random() };
                     let mut tail = Tail::new(file, 0);
                     tail.push(&checkpoint);
-                    self.segments.insert(number, file);
+                    self.log_files.insert(number, file);
                     self.tails.push_back(tail);
                 }
             }
@@ -132,10 +132,10 @@ impl Files {
         self.disk.free_bytes()
     }
 
-    /// [Frees](super::rescue) the delivered entries of the newest segment after a write has failed for lack of space.
-    /// Returns the segment and the number of freed bytes, or `None` if there is nothing to gain.
+    /// [Frees](super::rescue) the delivered entries of the newest log file after a write has failed for lack of space.
+    /// Returns the log file and the number of freed bytes, or `None` if there is nothing to gain.
     pub(super) fn rescue(&mut self, cursors: BTreeMap<ReaderId, u64>) -> io::Result<Option<(u64, u64)>> {
-        let Some((&file, tail)) = self.segments.get(&self.checkpointed).zip(self.tails.front()) else {
+        let Some((&file, tail)) = self.log_files.get(&self.checkpointed).zip(self.tails.front()) else {
             return Ok(None);
         };
         if std::mem::replace(&mut self.rescued_at, cursors) == self.rescued_at {
@@ -176,34 +176,34 @@ impl Files {
         }
     }
 
-    /// Deletes segments as soon as a newer checkpoint is on disk. Failures are retried by the next call.
+    /// Deletes log files as soon as a newer checkpoint is on disk. Failures are retried by the next call.
     pub(super) fn delete(&mut self, numbers: Vec<u64>) {
         self.obsolete.extend(numbers);
         self.obsolete.retain(|number| {
-            let Some(file) = self.segments.get(number) else { return false };
+            let Some(file) = self.log_files.get(number) else { return false };
             let is_deleted = *number < self.checkpointed
                 && match self.disk.remove(&file.name()) {
                     Ok(()) => true,
                     Err(error) => error.kind() == io::ErrorKind::NotFound,
                 };
             if is_deleted {
-                self.segments.remove(number);
-                self.positions.retain(|(segment, _), _| segment != number);
+                self.log_files.remove(number);
+                self.positions.retain(|(log_file, _), _| log_file != number);
             }
             !is_deleted
         });
     }
 
-    /// Runs a compaction and returns the new size of the target segment, or `None` if it has to be deferred.
+    /// Runs a compaction and returns the new size of the target log file, or `None` if it has to be deferred.
     pub(super) fn compact(&mut self, plan: &Compaction) -> io::Result<Option<u64>> {
-        // Recovery looks for the entries of a missing segment in the file before it, so no obsolete file may
+        // Recovery looks for the entries of a missing log file in the file before it, so no obsolete file may
         // lie between the two.
-        let is_possible = plan.segment < self.checkpointed && self.obsolete.is_empty();
-        let Some(&target) = self.segments.get(&plan.target).filter(|_| is_possible) else { return Ok(None) };
+        let is_possible = plan.log_file < self.checkpointed && self.obsolete.is_empty();
+        let Some(&target) = self.log_files.get(&plan.target).filter(|_| is_possible) else { return Ok(None) };
         let is_needed = |tag: &Tag| plan.cursors.get(&tag.reader).is_some_and(|at| *at < tag.offset.index);
         let mut content = Vec::new();
         let mut last_index = 0;
-        for file in self.segments.range(plan.target..=plan.segment).map(|(_, file)| *file) {
+        for file in self.log_files.range(plan.target..=plan.log_file).map(|(_, file)| *file) {
             let mut scanner = Scanner::new(&*self.disk, file, 0);
             while let Some(change) = scanner.next()? {
                 let Change::Entry(mut entry) = change else { continue };
@@ -219,27 +219,27 @@ impl Files {
         self.positions.clear();
         self.replace(target, &content).inspect_err(|_| _ = self.disk.remove(STAGING_FILE))?;
         self.disk.sync_names()?;
-        if plan.segment != plan.target {
-            self.delete(vec![plan.segment]);
+        if plan.log_file != plan.target {
+            self.delete(vec![plan.log_file]);
         }
         Ok(Some(content.len() as u64))
     }
 
     /// Replaces a file. The change is durable once the directory is synced.
-    fn replace(&self, file: SegmentFile, content: &[u8]) -> io::Result<()> {
+    fn replace(&self, file: LogFileContent, content: &[u8]) -> io::Result<()> {
         self.disk.create(STAGING_FILE)?;
         self.disk.write(STAGING_FILE, 0, content)?;
         self.disk.sync(STAGING_FILE)?;
         self.disk.rename(STAGING_FILE, &file.name())
     }
 
-    /// Reads a reader's next entries from one segment. A missing file is treated as empty.
+    /// Reads a reader's next entries from one log file. A missing file is treated as empty.
     pub(super) fn read(&mut self, query: &Query, bookmark: &mut Bookmark) -> io::Result<Vec<Arc<Entry>>> {
-        let Some(&file) = self.segments.get(&query.segment) else { return Ok(Vec::new()) };
-        if bookmark.segment != query.segment || bookmark.compactions != self.compactions {
-            let mut earlier = self.positions.range((query.segment, 0)..=(query.segment, query.after + 1));
+        let Some(&file) = self.log_files.get(&query.log_file) else { return Ok(Vec::new()) };
+        if bookmark.log_file != query.log_file || bookmark.compactions != self.compactions {
+            let mut earlier = self.positions.range((query.log_file, 0)..=(query.log_file, query.after + 1));
             let position = earlier.next_back().map_or(0, |(_, position)| *position);
-            *bookmark = Bookmark { segment: query.segment, compactions: self.compactions, position };
+            *bookmark = Bookmark { log_file: query.log_file, compactions: self.compactions, position };
         }
         let mut scanner = Scanner::new(&*self.disk, file, bookmark.position);
         let mut entries = Vec::new();
@@ -259,7 +259,7 @@ impl Files {
                     if entry.index > query.after && entry.offset(query.tag).is_some() =>
                 {
                     if entries.is_empty() {
-                        self.positions.insert((query.segment, entry.index), bookmark.position);
+                        self.positions.insert((query.log_file, entry.index), bookmark.position);
                     }
                     bytes += entry.cost();
                     entries.push(Arc::new(entry));
@@ -273,7 +273,7 @@ impl Files {
 }
 
 impl Tail {
-    const fn new(file: SegmentFile, synced_bytes: u64) -> Self {
+    const fn new(file: LogFileContent, synced_bytes: u64) -> Self {
         Self { file, synced_bytes, unsynced: Vec::new(), written: 0, readable: 0, has_new_name: false }
     }
 

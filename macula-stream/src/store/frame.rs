@@ -1,4 +1,4 @@
-//! The framing of records in a segment file.
+//! The framing of records in a log file.
 //!
 //! ```text
 //!   length │ CRC-32 of the length │ CRC-32 of the record │ record        (integers: 4 bytes, little-endian)
@@ -18,17 +18,17 @@ pub(super) const FRAME_HEADER_BYTES: usize = 12;
 /// Minimum number of bytes per read.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// Identifies a segment's file.
+/// Identifies a log file's file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SegmentFile {
+pub(super) struct LogFileContent {
     pub(super) number: u64,
     pub(super) salt: u32,
 }
 
-/// Reads the records of a segment in order.
+/// Reads the records of a log file in order.
 pub(super) struct Scanner<'a> {
     disk: &'a dyn Disk,
-    file: SegmentFile,
+    file: LogFileContent,
     /// Position of the next frame in the file.
     pub(super) position: u64,
     /// Whether the last call to [`next`](Self::next) skipped corrupt data.
@@ -39,7 +39,7 @@ pub(super) struct Scanner<'a> {
     is_last_chunk: bool,
 }
 
-impl SegmentFile {
+impl LogFileContent {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let (number, salt) = name.strip_suffix(".log")?.split_once('-')?;
         let file = Self { number: number.parse().ok()?, salt: u32::from_str_radix(salt, 16).ok()? };
@@ -67,7 +67,7 @@ impl SegmentFile {
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(disk: &'a dyn Disk, file: SegmentFile, position: u64) -> Self {
+    pub(super) fn new(disk: &'a dyn Disk, file: LogFileContent, position: u64) -> Self {
         Self {
             disk,
             file,
@@ -127,7 +127,7 @@ mod tests {
         let position = if cfg!(windows) { 5 << 10 } else { 5 << 30 };
         let folder = tempfile::tempdir().unwrap();
         let disk = Directory(folder.path().to_owned());
-        let file = SegmentFile { number: 1, salt: 7 };
+        let file = LogFileContent { number: 1, salt: 7 };
         let mut bytes = vec![0xff; 100];
         file.frame(&Change::Padding(vec![1, 2, 3]).to_record(), &mut bytes);
         disk.create(&file.name()).unwrap();

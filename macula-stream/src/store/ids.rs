@@ -1,7 +1,7 @@
 //! Deduplication of messages by [id](Payload::id), for local subscriptions.
 //!
 //! Each entry carries the hash of its id, and each checkpoint the newest keys of the window. Recovery rebuilds the
-//! window from both, so an id survives a power failure only if its entry reached the disk, and outlives its segment.
+//! window from both, so an id survives a power failure only if its entry reached the disk, and outlives its log file.
 
 use std::collections::{HashSet, VecDeque};
 

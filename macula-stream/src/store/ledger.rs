@@ -10,17 +10,16 @@ use macula_pubsub::Scope;
 
 use super::buffer::{Buffer, Mark, Write};
 use super::frame::FRAME_HEADER_BYTES;
-use super::held::HeldEntries;
 use super::ids::{IdHash, RecentIds};
 use super::losses::{LOSSES_KEY, Losses};
 use super::record::{
-    Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION,
-    MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, Segment, SkippedChange, State, Tag,
-    Tally,
+    Barrier, Change, Destination, DestinationChange, ENTRY_OVERHEAD_BYTES, Entry, FORMAT_VERSION, LogFile,
+    MetadataChange, Offset, Origin, ProgressChange, Reader, ReaderId, SkippedChange, State, Tag, Tally,
 };
 use super::renames::Renames;
 use super::repeats::SyncedQueues;
 use super::space::{Refusal, Space};
+use super::unlogged::UnloggedEntries;
 use crate::config::Limits;
 use crate::drop_reason::DropReason;
 use crate::metrics::DurableMetrics;
@@ -34,10 +33,10 @@ const GAP_MESSAGES_MAX: u64 = u32::MAX as u64;
 const BARRIERS_MAX: usize = 4_096;
 /// Size of the unit in which disks lose data.
 const BLOCK_BYTES: u64 = 4_096;
-/// Segment size for each message id in a checkpoint. Ids then take up 3 % of a segment, and the default limits allow
+/// Log file size for each message id in a checkpoint. Ids then take up 3 % of a log file, and the default limits allow
 /// 16,384 of them.
-const SEGMENT_BYTES_PER_ID: u64 = 512;
-/// Number of message ids that a checkpoint can hold however small the segments are.
+const LOG_FILE_BYTES_PER_ID: u64 = 512;
+/// Number of message ids that a checkpoint can hold however small the log files are.
 const CHECKPOINT_IDS_MIN: u64 = 1_024;
 /// Interval at which a reader's idle time is persisted.
 pub(crate) const IDLE_SAVE_SECS: u64 = 60 * 60;
@@ -53,20 +52,20 @@ const PREFIXES_KEY: u64 = u64::from_be_bytes(*b"prefixes");
 pub(crate) struct Ledger {
     pub(super) state: State,
     pub(super) buffer: Buffer,
-    pub(super) held: HeldEntries,
-    /// Index of the last entry that was logged without being held first.
+    pub(super) unlogged: UnloggedEntries,
+    /// Index of the last entry that was logged at once.
     pub(super) last_unheld: u64,
     pub(super) synced_queues: SyncedQueues,
     pub(super) limits: Limits,
     pub(crate) visibility: Arc<dyn Visibility>,
     pub(crate) run: u64,
-    /// Total size of all segments.
+    /// Total size of all log files.
     pub(super) disk_bytes: u64,
     pub(super) space: Space,
     pub(crate) losses: Losses,
     pub(crate) renames: Arc<Renames>,
-    /// Minimum size at which to roll over to a new segment, or `None` to roll over before the next record.
-    pub(super) segment_bytes_min: Option<u64>,
+    /// Minimum size at which to roll over to a new log file, or `None` to roll over before the next record.
+    pub(super) log_file_bytes_min: Option<u64>,
     /// Local readers whose [final](super::record::Progress::is_delivered_final) ordinal must be logged before the next entry.
     unlogged_finals: Vec<ReaderId>,
     /// Readers whose progress has not been logged.
@@ -91,7 +90,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Creates a ledger from a recovered `state`. Unless `can_append` is set, the first record starts a new
-    /// segment.
+    /// log file.
     pub(super) fn new(
         mut state: State,
         can_append: bool,
@@ -112,13 +111,13 @@ impl Ledger {
         Self {
             buffer: Buffer::new(state.last_index),
             synced_queues: SyncedQueues::recovered(&state),
-            held: HeldEntries::default(),
+            unlogged: UnloggedEntries::default(),
             last_unheld: state.last_index,
-            disk_bytes: state.segments.values().map(|segment| segment.bytes).sum(),
+            disk_bytes: state.log_files.values().map(|log_file| log_file.bytes).sum(),
             space: Space::default(),
             renames: Arc::default(),
             losses: Losses::load(state.metadata.get(&LOSSES_KEY).map_or(&[], Vec::as_slice)),
-            segment_bytes_min: can_append.then_some(0),
+            log_file_bytes_min: can_append.then_some(0),
             unlogged_finals,
             state,
             limits,
@@ -415,7 +414,7 @@ impl Ledger {
             self.last_unheld = self.state.last_index;
         }
         let Change::Entry(entry) = change else { unreachable!("it was just created") };
-        // Logging may start a segment, whose checkpoint can reach the disk without the entry and must not have its id.
+        // Logging may start a log file, whose checkpoint can reach the disk without the entry and must not have its id.
         self.recent_ids.remember(self.state.id_keys(&entry));
         let entry = Arc::new(entry);
         self.buffer.push_entry(entry.clone());
@@ -495,7 +494,7 @@ impl Ledger {
         reader.progress.cursor.ordinal = ordinal;
         let cursor = reader.progress.cursor;
         if cursor != before {
-            if !self.held.has_all_after(before.index) || offset.index <= before.index {
+            if !self.unlogged.has_all_after(before.index) || offset.index <= before.index {
                 self.changed.insert(id);
             }
             self.state.release(id);
@@ -571,7 +570,7 @@ impl Ledger {
 
     /// Requests a sync of all logged changes, and returns the mark to pass to [`is_synced`](Self::is_synced).
     pub(crate) fn request_sync(&mut self) -> Mark {
-        self.release_held();
+        self.release_unlogged();
         self.log_progress();
         self.wants_sync |= self.buffer.unsynced_bytes() > 0;
         self.buffer.logged
@@ -616,9 +615,9 @@ impl Ledger {
 
     /// Applies a change and queues its record for writing.
     pub(super) fn log(&mut self, change: &Change) {
-        self.release_held();
-        if self.segment_room() == 0 {
-            self.start_segment();
+        self.release_unlogged();
+        if self.log_file_room() == 0 {
+            self.start_log_file();
         }
         match change {
             Change::Destination(change) if self.reader(change.reader).is_none() => {
@@ -631,30 +630,30 @@ impl Ledger {
         self.push_record(change.to_record());
     }
 
-    /// Returns the number of bytes after which the log rolls over to a new segment.
-    pub(super) fn segment_room(&self) -> u64 {
-        let end = self.segment_bytes_min.map_or(0, |bytes| bytes.max(self.segment_bytes()));
-        self.state.segments.values().next_back().map_or(0, |last| end.saturating_sub(last.bytes))
+    /// Returns the number of bytes after which the log rolls over to a new log file.
+    pub(super) fn log_file_room(&self) -> u64 {
+        let end = self.log_file_bytes_min.map_or(0, |bytes| bytes.max(self.log_file_bytes()));
+        self.state.log_files.values().next_back().map_or(0, |last| end.saturating_sub(last.bytes))
     }
 
-    pub(super) fn start_segment(&mut self) {
-        self.release_held();
-        self.space.closed_bytes = self.state.segments.values().next_back().map(|last| last.bytes);
+    pub(super) fn start_log_file(&mut self) {
+        self.release_unlogged();
+        self.space.closed_bytes = self.state.log_files.values().next_back().map(|last| last.bytes);
         self.space.wants_check = true;
-        let number = self.state.segments.keys().next_back().map_or(1, |last| last + 1);
+        let number = self.state.log_files.keys().next_back().map_or(1, |last| last + 1);
         self.state.version = FORMAT_VERSION;
-        self.state.segments.insert(number, Segment::default());
-        let ids_max = (self.segment_bytes() / SEGMENT_BYTES_PER_ID).max(CHECKPOINT_IDS_MIN);
+        self.state.log_files.insert(number, LogFile::default());
+        let ids_max = (self.log_file_bytes() / LOG_FILE_BYTES_PER_ID).max(CHECKPOINT_IDS_MIN);
         let recent_ids = self.recent_ids.newest(ids_max as usize);
         let checkpoint = Change::Checkpoint(State { recent_ids, ..self.state.clone() }).to_record();
         // Losing the checkpoint would lose all subscriptions, so write it twice, in different disk blocks.
-        let padding_bytes = BLOCK_BYTES.min(self.segment_bytes() / 64);
+        let padding_bytes = BLOCK_BYTES.min(self.log_file_bytes() / 64);
         let padding = Change::Padding(vec![0; padding_bytes as usize]).to_record();
         let bytes = (FRAME_HEADER_BYTES + checkpoint.len()) as u64;
         // Limit the checkpoint overhead when there are many subscriptions or publishers.
-        self.segment_bytes_min = Some(8 * bytes);
+        self.log_file_bytes_min = Some(8 * bytes);
         self.wants_sync = true;
-        self.push(Write::Segment { number, checkpoint: checkpoint.clone() }, bytes);
+        self.push(Write::LogFile { number, checkpoint: checkpoint.clone() }, bytes);
         self.push_record(padding);
         self.push_record(checkpoint);
     }
@@ -665,7 +664,7 @@ impl Ledger {
     }
 
     fn push(&mut self, write: Write, bytes: u64) {
-        if let Some(last) = self.state.segments.values_mut().next_back() {
+        if let Some(last) = self.state.log_files.values_mut().next_back() {
             last.bytes += bytes;
         }
         self.disk_bytes += bytes;

@@ -118,10 +118,10 @@ impl Ledger {
         }
         let evicted = self.buffer.last_evicted();
         if after < evicted {
-            return match self.state.next_segment(id, after) {
-                Some((segment, end)) => {
+            return match self.state.next_log_file(id, after) {
+                Some((log_file, end)) => {
                     let through = visible.min(evicted).min(end.index);
-                    Step::Disk(Query { reader: id, tag, segment, after, through, bytes_max })
+                    Step::Disk(Query { reader: id, tag, log_file, after, through, bytes_max })
                 }
                 None => Step::Entries(Vec::new()),
             };
@@ -141,16 +141,16 @@ impl Ledger {
         Step::Entries(entries)
     }
 
-    /// Returns a placeholder entry that reports a gap, if `query` covers the reader's last entry in the segment
+    /// Returns a placeholder entry that reports a gap, if `query` covers the reader's last entry in the log file
     /// but failed to find it.
     fn stand_in_for_lost(&self, query: &Query) -> Option<Arc<Entry>> {
-        let segment = self.state.segments.get(&query.segment)?;
-        let offset = *segment.ends.get(&query.reader).filter(|end| end.index <= query.through)?;
-        tracing::error!(segment = query.segment, "messages are missing from the log of durable messages");
+        let log_file = self.state.log_files.get(&query.log_file)?;
+        let offset = *log_file.ends.get(&query.reader).filter(|end| end.index <= query.through)?;
+        tracing::error!(log_file = query.log_file, "messages are missing from the log of durable messages");
         Some(Arc::new(Entry {
             index: offset.index,
             run: self.run,
-            stored_at: segment.last_stored_at,
+            stored_at: log_file.last_stored_at,
             tags: vec![Tag { reader: query.tag, offset }],
             origin: None,
             message: Bytes::new(),

@@ -25,7 +25,7 @@ pub(super) struct Record {
 #[derive(Clone, PartialEq, Oneof)]
 #[allow(clippy::large_enum_variant, reason = "records are encoded and applied one at a time")]
 pub(super) enum Change {
-    /// Replaces the whole state. Each segment starts with one.
+    /// Replaces the whole state. Each log file starts with one.
     #[prost(message, tag = "1")]
     Checkpoint(State),
     #[prost(message, tag = "2")]
@@ -61,9 +61,9 @@ pub(super) struct State {
     pub(super) last_reader: ReaderId,
     #[prost(btree_map = "uint64, message", tag = "4")]
     pub(super) readers: BTreeMap<ReaderId, Reader>,
-    /// Segments, keyed by number. The last is the active segment.
+    /// Log files, keyed by number. The last is the active log file.
     #[prost(btree_map = "uint64, message", tag = "5")]
-    pub(super) segments: BTreeMap<u64, Segment>,
+    pub(super) log_files: BTreeMap<u64, LogFile>,
     /// Opaque key-value metadata.
     #[prost(btree_map = "fixed64, bytes", tag = "6")]
     pub(super) metadata: BTreeMap<u64, Vec<u8>>,
@@ -79,10 +79,10 @@ pub(super) struct State {
     pub(super) recent_ids: Vec<u64>,
 }
 
-/// Metadata for one segment file.
+/// Metadata for one log file.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Segment {
-    /// The last entry of each reader that still needs this segment.
+pub(super) struct LogFile {
+    /// The last entry of each reader that still needs this log file.
     #[prost(btree_map = "uint64, message", tag = "1")]
     pub(super) ends: BTreeMap<ReaderId, Offset>,
     #[prost(uint64, tag = "2")]
@@ -109,7 +109,7 @@ pub(crate) struct Reader {
     #[prost(message, repeated, tag = "5")]
     pub(crate) barriers: Vec<Barrier>,
     /// The points up to which entries can be dropped, oldest first. Only used for a subscription with its own size limit,
-    /// which may be smaller than a segment.
+    /// which may be smaller than a log file.
     #[prost(message, repeated, tag = "6")]
     pub(super) steps: Vec<Step>,
 }
@@ -435,8 +435,8 @@ impl Change {
     }
 }
 
-impl Segment {
-    /// Returns whether `queued` bytes are so small a part of the segment that compaction pays off.
+impl LogFile {
+    /// Returns whether `queued` bytes are so small a part of the log file that compaction pays off.
     pub(super) const fn is_sparse(&self, queued: u64) -> bool {
         4 * queued < self.bytes
     }

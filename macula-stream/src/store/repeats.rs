@@ -1,6 +1,6 @@
 //! Tracks the entries that a power cut would deliver again to the proxy and to queue groups.
 //!
-//! Their later messages may [never be written](super::held), and would not be repeated with them.
+//! Their later messages may [never be written](super::unlogged), and would not be repeated with them.
 
 use super::record::{ReaderId, State};
 

@@ -1,17 +1,17 @@
 //! Frees the space of delivered entries on a disk that is completely full.
 //!
-//! A segment is normally deleted once a newer one has a checkpoint, but that needs room for all pending writes. Instead,
-//! the newest segment is rewritten without its delivered entries, in the space of a small reserve file.
+//! A log file is normally deleted once a newer one has a checkpoint, but that needs room for all pending writes. Instead,
+//! the newest log file is rewritten without its delivered entries, in the space of a small reserve file.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use super::disk::Disk;
-use super::frame::{Scanner, SegmentFile};
+use super::frame::{LogFileContent, Scanner};
 use super::record::{Change, ReaderId, State, Tag};
 
 pub(super) const RESERVE_FILE: &str = "reserve";
-/// Size of the reserve. It is created once the newest segment is larger.
+/// Size of the reserve. It is created once the newest log file is larger.
 pub(super) const RESERVE_BYTES: u64 = 256 * 1024;
 
 /// Creates the reserve file, or leaves none.
@@ -23,11 +23,11 @@ pub(super) fn create_reserve(disk: &dyn Disk) -> io::Result<()> {
     created.inspect_err(|_| _ = disk.remove(RESERVE_FILE))
 }
 
-/// Returns content that is equivalent to a segment of `bytes`: the entries after the `cursors`, and a checkpoint of the
-/// state at its end. Returns `None` if the segment is damaged, or if half of it is still needed.
+/// Returns content that is equivalent to a log file of `bytes`: the entries after the `cursors`, and a checkpoint of the
+/// state at its end. Returns `None` if the log file is damaged, or if half of it is still needed.
 pub(super) fn without_delivered(
     disk: &dyn Disk,
-    file: SegmentFile,
+    file: LogFileContent,
     bytes: u64,
     cursors: &BTreeMap<ReaderId, u64>,
 ) -> io::Result<Option<Vec<u8>>> {

@@ -28,9 +28,9 @@ pub(super) struct Space {
     /// The free space on the disk that holds the captured logs, as last reported.
     pub(super) capture_free_bytes: u64,
     pub(super) wants_check: bool,
-    /// Whether dropping oldest messages would shrink the log. Updated with each segment and each tick.
+    /// Whether dropping oldest messages would shrink the log. Updated with each log file and each tick.
     pub(super) can_shrink: bool,
-    /// The size of the segment that was closed last, until as much has been dropped to make room.
+    /// The size of the log file that was closed last, until as much has been dropped to make room.
     pub(super) closed_bytes: Option<u64>,
     /// The number of bytes that had been written when a full disk last caused messages to be dropped.
     pub(super) shrunk_at: Option<u64>,

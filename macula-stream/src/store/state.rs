@@ -98,9 +98,9 @@ impl State {
         reader.tail = tail;
         reader.progress.cursor = progress.cursor;
         reader.progress.oldest_stored_at = progress.oldest_stored_at;
-        for segment in self.segments.values_mut() {
-            let end = segment.ends.get(&source).copied();
-            segment.ends.extend(end.map(|end| (id, end)));
+        for log_file in self.log_files.values_mut() {
+            let end = log_file.ends.get(&source).copied();
+            log_file.ends.extend(end.map(|end| (id, end)));
         }
     }
 
@@ -120,8 +120,8 @@ impl State {
 
     fn add_entry(&mut self, entry: &Entry) {
         self.last_index = entry.index;
-        let Some(segment) = self.segments.values_mut().next_back() else { return };
-        segment.last_stored_at = entry.stored_at;
+        let Some(log_file) = self.log_files.values_mut().next_back() else { return };
+        log_file.last_stored_at = entry.stored_at;
         for tag in &entry.tags {
             let Some(reader) = self.readers.get_mut(&tag.reader) else { continue };
             if reader.is_drained() {
@@ -149,47 +149,47 @@ impl State {
                 tally.messages = tally.messages.saturating_add(1);
                 reader.record_origin(&tally.to_origin(), entry.index);
             }
-            segment.ends.insert(tag.reader, tag.offset);
+            log_file.ends.insert(tag.reader, tag.offset);
         }
     }
 
-    /// Removes a reader from the segments that its cursor has passed.
+    /// Removes a reader from the log files that its cursor has passed.
     pub(super) fn release(&mut self, id: ReaderId) {
         let cursor = self.readers.get(&id).map_or(u64::MAX, |reader| reader.progress.cursor.index);
-        for segment in self.segments.values_mut() {
-            match segment.ends.get(&id) {
-                Some(end) if end.index <= cursor => _ = segment.ends.remove(&id),
+        for log_file in self.log_files.values_mut() {
+            match log_file.ends.get(&id) {
+                Some(end) if end.index <= cursor => _ = log_file.ends.remove(&id),
                 Some(_) => return,
                 None => {}
             }
         }
     }
 
-    /// Returns the first segment with an entry for `reader` after index `after`, along with the offset of the
-    /// reader's last entry in that segment.
-    pub(super) fn next_segment(&self, reader: ReaderId, after: u64) -> Option<(u64, Offset)> {
-        let ends = self.segments.iter().filter_map(|(number, of)| Some((*number, *of.ends.get(&reader)?)));
+    /// Returns the first log file with an entry for `reader` after index `after`, along with the offset of the
+    /// reader's last entry in that log file.
+    pub(super) fn next_log_file(&self, reader: ReaderId, after: u64) -> Option<(u64, Offset)> {
+        let ends = self.log_files.iter().filter_map(|(number, of)| Some((*number, *of.ends.get(&reader)?)));
         ends.into_iter().find(|(_, end)| end.index > after)
     }
 
-    /// Records that the entries of segment `from` have moved to the end of the segment before it.
+    /// Records that the entries of log file `from` have moved to the end of the log file before it.
     pub(super) fn merge_into_previous(&mut self, from: u64) {
-        let Some((&into, _)) = self.segments.range(..from).next_back() else { return };
-        if let Some((from, into)) = self.segments.remove(&from).zip(self.segments.get_mut(&into)) {
+        let Some((&into, _)) = self.log_files.range(..from).next_back() else { return };
+        if let Some((from, into)) = self.log_files.remove(&from).zip(self.log_files.get_mut(&into)) {
             into.ends.extend(from.ends);
             into.last_stored_at = from.last_stored_at;
         }
     }
 
-    /// Returns the number of queued bytes in each segment. An entry counts once for each reader that `includes`
+    /// Returns the number of queued bytes in each log file. An entry counts once for each reader that `includes`
     /// selects.
-    pub(super) fn queued_bytes_by_segment(&self, includes: impl Fn(&Reader) -> bool) -> BTreeMap<u64, u64> {
+    pub(super) fn queued_bytes_by_log_file(&self, includes: impl Fn(&Reader) -> bool) -> BTreeMap<u64, u64> {
         let included = self.readers.iter().filter(|(_, reader)| includes(reader));
         let mut counted: BTreeMap<ReaderId, u64> =
             included.map(|(id, reader)| (*id, reader.progress.cursor.bytes)).collect_tree();
         let mut queued = BTreeMap::new();
-        for (number, segment) in &self.segments {
-            let bytes = segment.ends.iter().filter_map(|(reader, end)| {
+        for (number, log_file) in &self.log_files {
+            let bytes = log_file.ends.iter().filter_map(|(reader, end)| {
                 Some(end.bytes.saturating_sub(std::mem::replace(counted.get_mut(reader)?, end.bytes)))
             });
             queued.insert(*number, bytes.sum());

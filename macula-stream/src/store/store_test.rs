@@ -12,7 +12,7 @@ const NOW: UnixMillis = UnixMillis(1);
 /// Far enough ahead to evict all entries from memory.
 const LATER: UnixMillis = UnixMillis(1_000_000);
 
-/// Limits that result in segments of 4 KiB.
+/// Limits that result in log files of 4 KiB.
 fn small() -> Limits {
     Limits { backlog_bytes_max: 64 * 1024, ..Limits::default() }
 }
@@ -81,7 +81,7 @@ impl Model {
         let (stored, acknowledged) = self.synced;
         let (done, open) = self.queued.split_at(self.acknowledged);
         let queue = entries(store, reader);
-        // A full disk deletes acknowledged segments before it can record that, so some of these are gaps.
+        // A full disk deletes acknowledged log files before it can record that, so some of these are gaps.
         let again = queue.partition_point(|entry| number(entry).is_none_or(|number| done.contains(&number)));
         let mut repeated = queue[..again].iter().filter_map(|entry| number(entry));
         assert!(
@@ -105,7 +105,7 @@ async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut disk = MemoryDisk::simulated();
         let mut store = open(&disk, small());
-        // The entries for proxies are held.
+        // The entries for proxies stay unlogged.
         let add = if seed < 40 { add_reader } else { add_proxy };
         let readers = [add(&store), add(&store), add(&store)];
         sync(&store).unwrap();
@@ -113,7 +113,7 @@ async fn power_cuts_and_full_disks_lose_nothing_that_was_synced() {
         for step in 0..1_500 {
             match rng.random_range(0..100) {
                 0..60 => {
-                    // The last reader gets few messages and rarely acknowledges, so it pins segments.
+                    // The last reader gets few messages and rarely acknowledges, so it pins log files.
                     let wanted = [rng.random_ratio(3, 4), rng.random_ratio(1, 4), rng.random_ratio(1, 25)];
                     let chosen: Vec<usize> = (0..3).filter(|at| wanted[*at]).collect();
                     let ids: Vec<ReaderId> = chosen.iter().map(|at| readers[*at]).collect();
@@ -251,7 +251,7 @@ async fn dropping_the_oldest_keeps_the_newest_within_either_limit() {
         assert_eq!(numbers(&store, reader), (dropped..2_000).collect::<Vec<_>>());
         let queued = store.ledger().reader(reader).unwrap().queued_bytes();
         let used = if limits == small() { queued } else { disk.used_bytes() as u64 };
-        assert!(used.abs_diff(64 * 1024) <= 2 * limits.segment_bytes(), "{queued} bytes queued on {disk:?}");
+        assert!(used.abs_diff(64 * 1024) <= 2 * limits.log_file_bytes(), "{queued} bytes queued on {disk:?}");
     }
 }
 
@@ -347,7 +347,7 @@ async fn an_idle_log_gives_its_space_back() {
 
 #[tokio::test]
 async fn corruption_costs_only_the_damaged_message() {
-    // The first is in an old segment and the second in the last one. The third is the very last message.
+    // The first is in an old log file and the second in the last one. The third is the very last message.
     for damaged in [3, 98, 99] {
         let disk = MemoryDisk::simulated();
         let store = Arc::new(open(&disk, small()));
@@ -379,7 +379,7 @@ async fn a_bad_block_at_the_start_of_the_log_loses_no_subscription() {
     assert!(publish(&store, &[reader], 2_500));
     sync(&store).unwrap();
     Arc::new(store).close(NOW).await;
-    let [(name, _)] = &disk.list().unwrap()[..] else { panic!("the first segment was deleted") };
+    let [(name, _)] = &disk.list().unwrap()[..] else { panic!("the first log file was deleted") };
     disk.write(name, 0, &[0xFF; 4_096]).unwrap();
     assert_eq!(numbers(&open(&disk, Limits::default()), reader), [2_500]);
 }
@@ -437,7 +437,7 @@ async fn an_inherited_backlog_outlives_its_source_through_compaction_and_restart
 }
 
 #[tokio::test]
-async fn a_deleted_segment_is_reported_as_a_gap() {
+async fn a_deleted_log_file_is_reported_as_a_gap() {
     let disk = MemoryDisk::simulated();
     let store = open(&disk, small());
     let reader = add_reader(&store);

@@ -32,9 +32,9 @@ async fn a_resend_after_a_power_cut_is_dropped_while_the_original_is_queued() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resend_after_power_cuts_is_dropped_once_the_segment_of_the_original_is_deleted() {
+async fn a_resend_after_power_cuts_is_dropped_once_the_log_file_of_the_original_is_deleted() {
     let mut mesh = Mesh::new(1);
-    // Results in segments of 4 KiB.
+    // Results in log files of 4 KiB.
     mesh.limits.backlog_bytes_max = 64 * 1024;
     let mut node = mesh.start(1);
     let mut archive = subscribe(&node, "archive", "meter").await;
@@ -49,7 +49,7 @@ async fn a_resend_after_power_cuts_is_dropped_once_the_segment_of_the_original_i
         }
         archive.commit().await.unwrap();
         sleep(Duration::from_secs(2)).await;
-        assert!(!mesh.disks[&1].corrupt(b"the original"), "the segment is still on disk");
+        assert!(!mesh.disks[&1].corrupt(b"the original"), "the log_file is still on disk");
         mesh.cut_power(1).await;
 
         node = mesh.start(1);

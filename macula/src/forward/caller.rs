@@ -7,12 +7,12 @@ use bytes::Bytes;
 use macula_proto::NodeId;
 use macula_proto::erase::boxed;
 use macula_proto::wire::Forward;
+use macula_transport::resumable::printable;
+use macula_transport::resumable::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
 use macula_transport::{AnyTransport, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::departure::Departures;
-use super::pipe::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
-use crate::node::wiring::admin::printable;
 
 /// Maximum time for reaching a site and receiving its answer.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,7 +63,7 @@ pub(super) async fn connect(
     }
     let route = Route { transport, site, connection: rand::random(), departures };
     let leg = route.open(Forward { service, ..Forward::default() }).await?;
-    let (stream, carrier) = pipe::new();
+    let (stream, carrier) = resumable::pair();
     tokio::spawn(boxed(route.run(carrier, leg)));
     Ok(stream)
 }
@@ -122,7 +122,7 @@ impl Route {
     }
 
     async fn greet(&self, greeting: Forward) -> Result<Leg, ServiceError> {
-        let opened = self.transport.stream(self.site, pipe::frame(&greeting, Bytes::new())).await;
+        let opened = self.transport.stream(self.site, resumable::frame(&greeting, Bytes::new())).await;
         let (tx, mut rx) = opened.map_err(|error| match error {
             macula_transport::TransportError::Refused { .. } => ServiceError::Forbidden(error.to_string()),
             _ => ServiceError::Unreachable(error.to_string()),

@@ -8,6 +8,8 @@ use bytes::Bytes;
 use macula_proto::erase::boxed;
 use macula_proto::wire::Forward;
 use macula_proto::{Events, Frame, NodeId, report};
+use macula_transport::resumable::printable;
+use macula_transport::resumable::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream, copy_both_ways};
 use macula_transport::{AnyRx, AnyTx, StreamTx as _};
 use macula_trust::policy::AdminRefusal;
 use parking_lot::Mutex;
@@ -15,13 +17,10 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::copy::copy_both_ways;
 use super::departure::Departures;
-use super::pipe::{self, Carrier, Leg, RESUME_TIMEOUT, ServiceStream};
 use crate::config::NameSource;
 use crate::config::ServiceSetting;
 use crate::layers::reject_stream;
-use crate::node::wiring::admin::printable;
 use crate::node::wiring::durable::is_chosen_name;
 use crate::{Node, WeakNode};
 
@@ -133,7 +132,7 @@ impl Services {
             Ok(socket) => {
                 let departures = self.node.upgrade().map(|node| Departures::new(&node.inner.core, caller));
                 let Some(departures) = departures else { return };
-                let (stream, carrier) = pipe::new();
+                let (stream, carrier) = resumable::pair();
                 let relaying = self.relay(caller, &service, socket, stream, &departures);
                 tokio::join!(relaying, carry(carrier, leg, &mut legs, &departures));
             }
@@ -236,7 +235,7 @@ async fn carry(carrier: Carrier, first: Leg, legs: &mut mpsc::Receiver<Leg>, dep
     let mut next = Some(first);
     while let Some(mut leg) = next {
         let carried = async {
-            if leg.tx.send(pipe::frame(&carrier.greeting(), Bytes::new())).await.is_ok() {
+            if leg.tx.send(resumable::frame(&carrier.greeting(), Bytes::new())).await.is_ok() {
                 carrier.carry(leg).await;
             }
             if !carrier.is_closed() {
@@ -255,7 +254,7 @@ fn refusal(reason: impl Into<String>) -> Forward {
 }
 
 async fn refuse(mut leg: Leg, refusal: Forward) {
-    if leg.tx.send(pipe::frame(&refusal, Bytes::new())).await.is_ok() {
+    if leg.tx.send(resumable::frame(&refusal, Bytes::new())).await.is_ok() {
         let _ = leg.tx.finish();
     }
 }

@@ -7,12 +7,14 @@ use std::task::{Context, Poll};
 
 use macula_transport::runtime::enter_if_none;
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::task::coop::consume_budget;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{BoxFuture, Error, Node};
+use crate::{BoxFuture, Error};
 
-/// A future that resolves to `Result<T, Error>`, returned by most methods of [`Node`].
+/// A future that resolves to `Result<T, Error>`, returned by most methods of [`Node`](crate::Node).
 ///
 /// The operation starts when the future is first polled, and is cancelled when it is dropped. Any executor can poll it.
 ///
@@ -41,16 +43,22 @@ impl<T> Answer<T> {
 }
 
 impl<T: Send + 'static> Answer<T> {
-    /// Wraps a future that runs on the node's thread, and keeps the node alive until it completes.
-    /// It fails if the node is closed first, even if its runtime keeps running.
-    pub(crate) fn from_node(node: Node, work: BoxFuture<'static, Result<T, Error>>) -> Self {
+    /// Wraps a future that runs on a node's `runtime`, and holds `node` until it completes.
+    /// It fails if the node is `closed` first, even if its runtime keeps running.
+    pub(crate) fn on_runtime(
+        runtime: Handle,
+        closed: CancellationToken,
+        node: Box<dyn Send>,
+        work: BoxFuture<'static, Result<T, Error>>,
+    ) -> Self {
         Self::new(async move {
+            let _node = node;
             // Returning the result through a slot gives all tasks one type, so `spawn` is instantiated once.
             let answer = Arc::new(Mutex::new(None));
             let slot = answer.clone();
             let task: BoxFuture<'static, ()> = Box::pin(async move { *slot.lock() = Some(work.await) });
-            let running = async { AbortOnDropHandle::new(node.inner.runtime.spawn(task)).await };
-            match node.inner.closed.run_until_cancelled(running).await {
+            let running = async { AbortOnDropHandle::new(runtime.spawn(task)).await };
+            match closed.run_until_cancelled(running).await {
                 Some(Ok(())) => answer.lock().take().expect("the task stores its result before it ends"),
                 Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 Some(Err(_)) | None => {
@@ -79,49 +87,5 @@ impl<T> fmt::Debug for Answer<T> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::future::pending;
-
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    async fn node() -> Node {
-        Node::builder().listen("127.0.0.1:0").start().await.unwrap()
-    }
-
-    #[tokio::test]
-    async fn starts_on_poll_and_cancels_on_drop() {
-        let node = node().await;
-        let (begun, mut has_begun) = oneshot::channel();
-        let (held, is_dropped) = oneshot::channel::<()>();
-        let mut answer = node.on_node::<()>(async move {
-            let _held = held;
-            begun.send(()).unwrap();
-            pending().await
-        });
-        node.on_node(async { Ok(()) }).await.unwrap();
-        assert!(has_begun.try_recv().is_err());
-        tokio::select! {
-            _ = &mut answer => unreachable!("the future is always pending"),
-            begun = &mut has_begun => begun.unwrap(),
-        }
-        drop(answer);
-        assert!(is_dropped.await.is_err());
-        node.shutdown().await;
-    }
-
-    #[tokio::test]
-    async fn argument_errors_take_precedence_after_shutdown() {
-        let node = node().await;
-        node.shutdown().await;
-        assert!(matches!(node.on_node::<()>(pending()).await, Err(Error::Closed)));
-        assert!(matches!(node.subscribe("a..b").await, Err(Error::Pattern(_))));
-    }
-
-    #[tokio::test]
-    #[should_panic(expected = "original message")]
-    async fn panic_propagates_to_caller() {
-        let _ = node().await.on_node::<()>(async { panic!("original message") }).await;
-    }
-}
+#[path = "answer_test.rs"]
+mod tests;

@@ -64,6 +64,13 @@ pub struct NodeBuilder {
 
 type OnStart = Box<dyn FnOnce(&Node) -> Result<(), Box<dyn Error + Send + Sync>> + Send + Sync>;
 
+impl Node {
+    /// Returns a builder with the defaults: a temporary identity and a free port.
+    pub fn builder() -> NodeBuilder {
+        NodeBuilder::new()
+    }
+}
+
 impl NodeBuilder {
     pub(crate) fn new() -> Self {
         Self {

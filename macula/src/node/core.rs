@@ -20,11 +20,11 @@ use macula_diagnostics::spans;
 use macula_diagnostics::trace::TraceService;
 use macula_membership::names::Names;
 use macula_membership::{Event, EventError, Member, MemberLog, MemberState, Membership, Swim, SwimConfig};
-use macula_proto::{Clock, Ed25519Verifier, Events, Frame, Gate, Liveness, NodeId, Signer};
+use macula_proto::{Clock, Ed25519Verifier, Events, Gate, Liveness, NodeId, Signer};
 use macula_pubsub::{PubSub, PubSubConfig};
 use macula_rpc::{Rpc, RpcConfig};
 use macula_stream::{Durable, DurableConfig, Storage};
-use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp as _, PeerEvent, Transport as _};
+use macula_transport::{AddressBook, AnyTransport, HangUp as _, Transport as _};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::DeployedPolicy;
 use parking_lot::{Mutex, RwLock};
@@ -32,18 +32,17 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use crate::StartError;
 use crate::layers::{self, AnyDirectory, AnyMembership, CustomLayers, LayerContext, LayerError};
 use crate::node::clock::DatedClock;
 use crate::node::naming::Naming;
-use crate::node::router::Router;
+use crate::node::router::{Platform, Router, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::durable::Recorder;
 use crate::node::wiring::gossip::NodeGossip;
-use crate::node::wiring::network;
 use crate::node::wiring::scope::ScopeMember;
 use crate::node::wiring::segments::{self, SegmentVisibility};
 use crate::supervisor::{SpawnError, Supervisor};
-use crate::{BoxFuture, StartError};
 
 /// The settings of the default layers.
 pub(crate) struct CoreConfig {
@@ -106,27 +105,6 @@ pub(crate) struct Core {
     deployed_policy: Weak<DeployedPolicy>,
     gone: Arc<LivenessCache>,
     misplaced: Counter,
-}
-
-/// A handler for the streams of an optional feature, or of one that is built on top of the layers.
-pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// A handler for inbound shared state frames.
-pub(crate) trait StateFrames: Send + Sync {
-    /// Handles a frame, possibly buffering it until the next pause. Returns whether the caller should yield.
-    fn on_frame(&self, from: NodeId, frame: &Frame) -> bool;
-
-    /// Processes buffered frames, because no more are available for now.
-    fn on_pause(&self);
-
-    fn on_peer(&self, event: &PeerEvent);
-}
-
-/// The inbound handlers of coordination and shared state.
-#[derive(Clone)]
-pub(crate) struct Platform {
-    pub(crate) streams: Streams,
-    pub(crate) state: Arc<dyn StateFrames>,
 }
 
 /// The names of the supervised tasks.
@@ -391,6 +369,18 @@ impl Core {
         );
     }
 
+    /// Passes a member's current state to the transport and the segments.
+    fn learn_member(&self, member: &Member) {
+        let Some(quic) = self.transport.as_quic().filter(|_| self.membership.supports_tags()) else { return };
+        segments::learn_member(&self.peer_view.trust_store, member, quic.local().id);
+        if member.state.is_present() {
+            quic.learn_member(member.id(), member.network());
+        } else {
+            quic.forget_member(member.id());
+            segments::review_peer(&self.peer_view.trust_store, &self.membership, quic, member.id());
+        }
+    }
+
     fn router(&self, platform: Option<Platform>) -> Router {
         Router {
             gossip: self.gossip.clone(),
@@ -454,7 +444,7 @@ impl Core {
         self.membership.record_snapshot(&members);
         for member in members.iter() {
             self.book.learn(&member.contact);
-            network::learn_member(self, member);
+            self.learn_member(member);
             self.names.learn(member);
             self.directory.on_known_member(member);
             self.gone.set_suspect(member.contact.id, member.state == MemberState::Suspect);
@@ -477,7 +467,7 @@ impl Core {
         if !matches!(event, Event::Confirmed(_) | Event::Left(_)) {
             self.book.learn(&member.contact);
         }
-        network::learn_member(self, member);
+        self.learn_member(member);
         if let Event::Joined(_) = event {
             self.transport.is_back(&member.contact.id);
         }

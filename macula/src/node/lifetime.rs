@@ -2,11 +2,9 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::erase::{BoxFuture, Opaque, WeakOpaque, boxed};
-use parking_lot::Mutex;
 
 use crate::Node;
 use crate::Operator;
@@ -21,24 +19,6 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time allowed for the stores to close their files.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(7);
-
-/// A guard shared by all clones of a [`Node`], which stops the node when the last clone is dropped.
-pub(crate) struct LifetimeGuard(WeakOpaque<Inner>);
-
-impl LifetimeGuard {
-    pub(crate) fn of(inner: &Opaque<Inner>) -> Arc<Self> {
-        Arc::new(Self(Opaque::downgrade(inner)))
-    }
-}
-
-impl Drop for LifetimeGuard {
-    fn drop(&mut self) {
-        if let Some(inner) = self.0.upgrade() {
-            inner.admin.close();
-            inner.dropped.cancel();
-        }
-    }
-}
 
 /// Returns a future that completes once the node is closed, and that stops it if its last handle is dropped.
 ///
@@ -149,34 +129,6 @@ impl fmt::Debug for WeakNode {
     }
 }
 
-/// The location and state of a node's admin socket.
-pub(crate) struct AdminSocket {
-    /// The path at which `macula_ctl` expects the socket.
-    path: PathBuf,
-    open: OnceLock<Open>,
-    /// The reason why `admin.http` is not served as configured.
-    pub(crate) http_error: Mutex<Option<String>>,
-}
-
-struct Open {
-    path: PathBuf,
-    /// Removes the socket when the node stops.
-    close: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-}
-
-impl AdminSocket {
-    pub(crate) const fn at(path: PathBuf) -> Self {
-        Self { path, open: OnceLock::new(), http_error: Mutex::new(None) }
-    }
-
-    /// Removes the socket if it is open.
-    pub(crate) fn close(&self) {
-        if let Some(close) = self.open.get().and_then(|open| open.close.lock().take()) {
-            close();
-        }
-    }
-}
-
 impl Node {
     /// Returns a handle that does not keep this node running.
     pub fn downgrade(&self) -> WeakNode {
@@ -191,13 +143,12 @@ impl<'a> Operator<'a> {
     /// The socket is opened by `macula_ctl start`, or by `NodeBuilder::admin()` from the `macula-console`
     /// crate. Use [`open_admin_socket`](Self::open_admin_socket) to find out whether it is open.
     pub fn admin_socket(self) -> &'a Path {
-        self.node.inner.admin.open.get().map_or(&self.node.inner.admin.path, |open| &open.path)
+        self.node.inner.admin.path()
     }
 
     /// Returns the path of the admin socket if it is open.
     pub fn open_admin_socket(self) -> Option<&'a Path> {
-        let open = self.node.inner.admin.open.get()?;
-        open.close.lock().is_some().then_some(open.path.as_path())
+        self.node.inner.admin.open_path()
     }
 
     /// Records that the admin API is served at `path`. The node calls `close` when it stops, which must
@@ -205,8 +156,7 @@ impl<'a> Operator<'a> {
     ///
     /// Returns `false` and drops `close` if an admin socket is already attached.
     pub fn attach_admin_socket(self, path: PathBuf, close: impl FnOnce() + Send + 'static) -> bool {
-        let open = Open { path, close: Mutex::new(Some(Box::new(close))) };
-        let is_first = self.node.inner.admin.open.set(open).is_ok();
+        let is_first = self.node.inner.admin.attach(path, Box::new(close));
         // The node may have stopped concurrently.
         if self.node.inner.closed.is_cancelled() {
             self.node.inner.admin.close();

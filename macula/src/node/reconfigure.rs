@@ -5,7 +5,7 @@ use std::sync::Arc;
 use macula_config::check::{self, OWN_FILES};
 use macula_proto::report;
 
-use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, ConfigLedger, Entry, Raw, redacted};
+use crate::config::{Config, ConfigChange, ConfigEdit, ConfigError, Entry, Raw, SavedValues, redacted};
 use crate::node::start_check;
 use crate::node::wiring::{durable, tags};
 use crate::{Node, Operator};
@@ -26,10 +26,10 @@ impl Node {
     /// Changes several keys. The caller must hold `config_lock`.
     fn edit_locked(&self, edit: &ConfigEdit) -> Result<ConfigChange, ConfigError> {
         let current = self.operator().config();
-        let earlier = self.inner.ledger.load_full();
+        let earlier = self.inner.saved_values.load_full();
         let mut config = Config::clone(&current);
-        let mut ledger = ConfigLedger::clone(&earlier);
-        let keys = ledger.edit(edit, &mut config)?;
+        let mut saved_values = SavedValues::clone(&earlier);
+        let keys = saved_values.edit(edit, &mut config)?;
         let previous = entries_of(&current, &keys);
         let entries = entries_of(&config, &keys);
         // Setting a path again reloads the file.
@@ -42,40 +42,40 @@ impl Node {
             return Err(error);
         }
         // Write first, because a policy ends subscriptions as soon as it is applied.
-        if edit.is_saved {
-            start_check::check_edit(self, &earlier, &ledger)?;
-            ledger.write()?;
+        if edit.is_saved() {
+            start_check::check_edit(self, &earlier, &saved_values)?;
+            saved_values.write()?;
         }
         if let Err(error) = self.apply_config(config, &changed) {
-            ledger.revert(&keys, &earlier);
-            ledger.generation = earlier.generation;
-            self.store_ledger(ledger);
+            saved_values.revert(&keys, &earlier);
+            saved_values.generation = earlier.generation;
+            self.store_saved_values(saved_values);
             return Err(error);
         }
-        let ledger = Arc::new(ledger);
-        self.inner.ledger.store(ledger.clone());
-        if ledger.generation != earlier.generation {
-            self.start_trial(&ledger);
+        let saved_values = Arc::new(saved_values);
+        self.inner.saved_values.store(saved_values.clone());
+        if saved_values.generation != earlier.generation {
+            self.start_trial(&saved_values);
         }
         self.report_edit(edit, &keys);
-        Ok(ConfigChange { entries, previous, ledger: earlier, is_remote: edit.requester.is_some() })
+        Ok(ConfigChange { entries, previous, saved_values: earlier, is_remote: edit.requester().is_some() })
     }
 
-    /// Replaces the ledger, even if it cannot be written. The caller must hold `config_lock`.
-    pub(super) fn store_ledger(&self, mut ledger: ConfigLedger) {
-        if let Err(error) = ledger.write() {
+    /// Replaces the saved values, even if it cannot be written. The caller must hold `config_lock`.
+    pub(super) fn store_saved_values(&self, mut saved_values: SavedValues) {
+        if let Err(error) = saved_values.write() {
             tracing::warn!(%error, "the file of saved values is out of date");
         }
-        self.inner.ledger.store(Arc::new(ledger));
+        self.inner.saved_values.store(Arc::new(saved_values));
     }
 
     fn report_edit(&self, edit: &ConfigEdit, keys: &[&'static str]) {
-        let (action, entries) = match (edit.is_saved, edit.assignments().next()) {
+        let (action, entries) = match (edit.is_saved(), edit.assignments().next()) {
             (false, _) => ("set", entries_of(&self.operator().config(), keys)),
-            (true, Some(_)) => ("save", entries_of(&self.inner.ledger.load().next, keys)),
-            (true, None) => ("unset", entries_of(&self.inner.ledger.load().next, keys)),
+            (true, Some(_)) => ("save", entries_of(&self.inner.saved_values.load().next, keys)),
+            (true, None) => ("unset", entries_of(&self.inner.saved_values.load().next, keys)),
         };
-        let Some(peer) = edit.requester else { return report_local_edit(self, action, &entries) };
+        let Some(peer) = edit.requester() else { return report_local_edit(self, action, &entries) };
         let name = self.inner.core.naming.label(&peer).unwrap_or_default();
         for Entry { key, value, .. } in entries {
             report!(
@@ -184,10 +184,10 @@ impl Operator<'_> {
     pub fn edit_config(self, edit: &ConfigEdit) -> Result<ConfigChange, ConfigError> {
         let _guard = self.node.inner.config_lock.lock();
         let change = self.node.edit_locked(edit)?;
-        if change.ledger.last_rollback().is_some() {
-            let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
-            ledger.forget_rollback();
-            self.node.store_ledger(ledger);
+        if change.saved_values.last_rollback().is_some() {
+            let mut saved_values = SavedValues::clone(&self.node.inner.saved_values.load());
+            saved_values.forget_rollback();
+            self.node.store_saved_values(saved_values);
         }
         Ok(change)
     }
@@ -197,18 +197,18 @@ impl Operator<'_> {
     /// # Errors
     /// [`ConfigError::Unknown`] if there is no such key.
     pub fn get_config_at_next_start(self, key: &str) -> Result<Entry, ConfigError> {
-        self.node.inner.ledger.load().next.entry(key)
+        self.node.inner.saved_values.load().next.entry(key)
     }
 
     /// Returns a description of the last rollback of a remote change, unless another change has followed it.
     pub fn config_rollback(self) -> Option<String> {
-        self.node.inner.ledger.load().last_rollback().map(String::from)
+        self.node.inner.saved_values.load().last_rollback().map(String::from)
     }
 
     /// Returns the keys whose value in force is a [remote change](ConfigEdit::requested_by) that may still be rolled
     /// back.
     pub fn config_on_trial(self) -> Vec<&'static str> {
-        self.node.inner.ledger.load().on_trial().map(|(key, _)| key).collect()
+        self.node.inner.saved_values.load().on_trial().map(|(key, _)| key).collect()
     }
 
     /// Changes several configuration keys atomically, such as a certificate and its private key. Constraints
@@ -249,9 +249,9 @@ impl Operator<'_> {
         config.restore(&change.previous)?;
         self.node.apply_config(config, &self.node.differing(&change.previous))?;
         let keys: Vec<_> = change.previous.iter().map(|entry| entry.key.name).collect();
-        let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
-        ledger.revert(&keys, &change.ledger);
-        self.node.store_ledger(ledger);
+        let mut saved_values = SavedValues::clone(&self.node.inner.saved_values.load());
+        saved_values.revert(&keys, &change.saved_values);
+        self.node.store_saved_values(saved_values);
         if !change.is_remote {
             report_local_edit(self.node, "revert", &change.previous);
         } else if !keys.is_empty() {

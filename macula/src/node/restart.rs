@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use macula_proto::report;
 use macula_transport::BindError;
 
-use crate::config::{Config, ConfigErrors, ConfigLedger, Entry, Origin, Value};
+use crate::config::{Config, ConfigErrors, Entry, Origin, SavedValues, Value};
 use crate::data_dir::DataDir;
 use crate::{Node, Operator, StartError};
 
@@ -15,24 +15,24 @@ use crate::{Node, Operator, StartError};
 pub(crate) type RestartHook = Box<dyn Fn() -> Result<(), String> + Send + Sync>;
 
 /// Reads the saved values for a start. Fails if the node would allow more without those that are unusable.
-pub(super) fn open_ledger(base: Config, data: Option<&DataDir>) -> Result<ConfigLedger, StartError> {
+pub(super) fn open_saved_values(base: Config, data: Option<&DataDir>) -> Result<SavedValues, StartError> {
     let failed = |error| StartError::Config(ConfigErrors(vec![error]));
     data.iter().for_each(|data| base.keep_files(&data.last_good()));
-    let mut ledger = ConfigLedger::open(base, data.map(DataDir::path)).map_err(failed)?;
+    let mut saved_values = SavedValues::open(base, data.map(DataDir::path)).map_err(failed)?;
     // Without a record of this start, a change that crashes the node would never be rolled back.
-    if let Err(error) = ledger.write()
-        && ledger.trial_timeout().is_some()
+    if let Err(error) = saved_values.write()
+        && saved_values.trial_timeout().is_some()
     {
-        ledger.roll_back(&error.to_string());
+        saved_values.roll_back(&error.to_string());
     }
-    ledger.check_restrictions().map_err(failed)?;
-    ledger.overrides().iter().for_each(|note| tracing::warn!("{note}"));
-    ledger.problems().iter().for_each(|problem| tracing::warn!("{}", problem.message));
-    Ok(ledger)
+    saved_values.check_restrictions().map_err(failed)?;
+    saved_values.overrides().iter().for_each(|note| tracing::warn!("{note}"));
+    saved_values.problems().iter().for_each(|problem| tracing::warn!("{}", problem.message));
+    Ok(saved_values)
 }
 
 /// Wraps the error of a start if saved values may have caused it, and leaves those out of the next start.
-pub(super) fn blame_saved_values(mut ledger: ConfigLedger, error: StartError) -> StartError {
+pub(super) fn blame_saved_values(mut saved_values: SavedValues, error: StartError) -> StartError {
     let is_suspect = |key: &str| match &error {
         StartError::Bind(BindError::Trust(_)) | StartError::Identity(_) => {
             key.starts_with("quic.") && key.ends_with("_file")
@@ -42,7 +42,7 @@ pub(super) fn blame_saved_values(mut ledger: ConfigLedger, error: StartError) ->
         StartError::Membership(_) => key.starts_with("membership."),
         _ => false,
     };
-    match ledger.blame(&error.to_string(), is_suspect) && ledger.write().is_ok() {
+    match saved_values.blame(&error.to_string(), is_suspect) && saved_values.write().is_ok() {
         true => StartError::SavedConfig(Box::new(error)),
         false => error,
     }
@@ -52,7 +52,7 @@ impl Node {
     /// Reports the last rollback, and resumes the trial of remotely saved values.
     pub(super) fn resume_trial(&self) {
         self.report_rollback();
-        self.start_trial(&self.inner.ledger.load());
+        self.start_trial(&self.inner.saved_values.load());
     }
 }
 
@@ -99,9 +99,9 @@ impl Operator<'_> {
     /// have caused `error`. The next start then leaves them out, so the program should start the node again.
     pub fn report_start_failure(self, error: &dyn Display) -> bool {
         let _guard = self.node.inner.config_lock.lock();
-        let mut ledger = ConfigLedger::clone(&self.node.inner.ledger.load());
-        let is_blamed = ledger.blame(&error.to_string(), |_| false) && ledger.write().is_ok();
-        self.node.inner.ledger.store(ledger.into());
+        let mut saved_values = SavedValues::clone(&self.node.inner.saved_values.load());
+        let is_blamed = saved_values.blame(&error.to_string(), |_| false) && saved_values.write().is_ok();
+        self.node.inner.saved_values.store(saved_values.into());
         is_blamed
     }
 }

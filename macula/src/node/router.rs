@@ -11,12 +11,33 @@ use macula_transport::{AnyRx, AnyTransport, AnyTx, Inbound, LaneId, LaneMemory, 
 use macula_trust::policy::{DeployedPolicy, Policy};
 use prometheus_client::metrics::counter::Counter;
 
+use crate::BoxFuture;
 use crate::layers::{AnyDirectory, AnyMembership, reject_stream};
-use crate::node::core::{Platform, Streams};
 use crate::node::wiring::admin::AdminService;
 use crate::node::wiring::gossip::NodeGossip;
 use crate::node::wiring::scope::ScopeMember;
 use crate::node::wiring::segments;
+
+/// A handler for the streams of an optional feature, or of one that is built on top of the layers.
+pub(crate) type Streams = Arc<dyn Fn(NodeId, Frame, AnyTx, AnyRx) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// A handler for inbound shared state frames.
+pub(crate) trait StateFrames: Send + Sync {
+    /// Handles a frame, possibly buffering it until the next pause. Returns whether the caller should yield.
+    fn on_frame(&self, from: NodeId, frame: &Frame) -> bool;
+
+    /// Processes buffered frames, because no more are available for now.
+    fn on_pause(&self);
+
+    fn on_peer(&self, event: &PeerEvent);
+}
+
+/// The inbound handlers of coordination and shared state.
+#[derive(Clone)]
+pub(crate) struct Platform {
+    pub(crate) streams: Streams,
+    pub(crate) state: Arc<dyn StateFrames>,
+}
 
 /// The transport's inbound handler.
 pub(crate) struct Router {

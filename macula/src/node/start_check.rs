@@ -11,7 +11,7 @@ use macula_transport::{Claims, QuicTransport, Transport as _};
 
 use super::wiring::scope::ScopeMember;
 use crate::Node;
-use crate::config::{Config, ConfigError, ConfigLedger};
+use crate::config::{Config, ConfigError, SavedValues};
 use crate::data_dir::DataDir;
 
 /// Checks that `node` would come back from a restart with `config` and the values that it has saved. Blocks on disk I/O.
@@ -20,20 +20,20 @@ use crate::data_dir::DataDir;
 /// Returns the first setting that would stop the start.
 pub fn check_restart(node: &Node, config: &Config) -> Result<(), ConfigError> {
     let data_dir = node.inner.data.as_ref().map(DataDir::path);
-    let ledger = ConfigLedger::open(config.clone(), data_dir)?;
-    let mut config = ledger.next.clone();
+    let saved_values = SavedValues::open(config.clone(), data_dir)?;
+    let mut config = saved_values.next.clone();
     config.check_id(node.node_id())?;
     if let Some(realms) = claims(node).realms {
         config.enter_realms(&realms)?;
     }
-    obstacles(node, &ledger).into_iter().next().map_or(Ok(()), Err)
+    obstacles(node, &saved_values).into_iter().next().map_or(Ok(()), Err)
 }
 
 /// Fails if the saved values of `edited` stop a start in a way in which those of `earlier` do not.
 pub(super) fn check_edit(
     node: &Node,
-    earlier: &ConfigLedger,
-    edited: &ConfigLedger,
+    earlier: &SavedValues,
+    edited: &SavedValues,
 ) -> Result<(), ConfigError> {
     let found = obstacles(node, edited);
     if found.is_empty() {
@@ -43,9 +43,9 @@ pub(super) fn check_edit(
     found.into_iter().find(|error| !known.contains(error)).map_or(Ok(()), Err)
 }
 
-fn obstacles(node: &Node, ledger: &ConfigLedger) -> Vec<ConfigError> {
-    let scope = ScopeMember::plan(&ledger.next, &claims(node).roles, node.inner.data.as_ref());
-    scope.err().into_iter().chain(check_address(node, ledger).err()).collect()
+fn obstacles(node: &Node, saved_values: &SavedValues) -> Vec<ConfigError> {
+    let scope = ScopeMember::plan(&saved_values.next, &claims(node).roles, node.inner.data.as_ref());
+    scope.err().into_iter().chain(check_address(node, saved_values).err()).collect()
 }
 
 fn claims(node: &Node) -> Claims {
@@ -54,13 +54,13 @@ fn claims(node: &Node) -> Claims {
 }
 
 /// Fails if the node could not bind its address, unless the start would then fall back to another one.
-fn check_address(node: &Node, ledger: &ConfigLedger) -> Result<(), ConfigError> {
+fn check_address(node: &Node, saved_values: &SavedValues) -> Result<(), ConfigError> {
     const KEY: &str = "node.address";
     let transport = &node.inner.core.transport;
-    let address = ledger.next.node.address;
+    let address = saved_values.next.node.address;
     if transport.is_in_process()
         || address == node.operator().config().node.address
-        || ledger.has_fallback(KEY)
+        || saved_values.has_fallback(KEY)
     {
         return Ok(());
     }
@@ -76,7 +76,9 @@ fn check_address(node: &Node, ledger: &ConfigLedger) -> Result<(), ConfigError> 
         {
             Ok(())
         }
-        Err(error) => Err(invalid(&ledger.next, KEY, &format!("the node could not listen there: {error}"))),
+        Err(error) => {
+            Err(invalid(&saved_values.next, KEY, &format!("the node could not listen there: {error}")))
+        }
         Ok(_) => Ok(()),
     }
 }

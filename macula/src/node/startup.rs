@@ -33,6 +33,7 @@ use std::{io, thread};
 
 use arc_swap::ArcSwap;
 use macula_config::credentials;
+use macula_config::data_dir::lineage;
 use macula_dht::KademliaConfig;
 use macula_dht::kademlia::SubnetLimits;
 use macula_diagnostics::events::{EventLog, Layer};
@@ -59,15 +60,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::options::StartOptions;
 use crate::bootstrap::{PeersFile, SeedList, SeedOrigin, TableFile};
-use crate::config::{Config, ConfigLedger, Origin};
+use crate::config::{Config, Origin, SavedValues};
 use crate::data_dir::upgrade::is_confirmed;
 use crate::data_dir::{BaseDirs, DataDir};
 use crate::layers::{self, LayerError, TransportContext};
 use crate::node::Inner;
+use crate::node::admin_socket::AdminSocket;
 use crate::node::clock::DatedClock;
 use crate::node::core::{Core, CoreConfig, Environment, task};
-use crate::node::lifetime::{AdminSocket, watch_lifetime};
-use crate::node::restart::{blame_saved_values, open_ledger};
+use crate::node::lifetime::watch_lifetime;
+use crate::node::restart::{blame_saved_values, open_saved_values};
 use crate::node::start_time::StartTime;
 use crate::node::wiring::authorization::Authorization;
 use crate::node::wiring::certificates::Certificates;
@@ -77,7 +79,7 @@ use crate::node::wiring::multicast::MulticastNode;
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::scope::{self, ScopeMember};
 use crate::node::wiring::sites::SiteKeeper;
-use crate::node::wiring::{durable, enrolment, lineage, network, renames, tags, upgrade};
+use crate::node::wiring::{durable, enrolment, network, renames, tags, upgrade};
 use crate::supervisor::{RestartPolicy, SpawnError, Supervisor, SupervisorMetrics};
 use crate::{Node, StartError};
 
@@ -158,15 +160,15 @@ async fn enter_and_open(
     if let Some(data) = &data {
         upgrade::record_start(data.path());
     }
-    let ledger = open_ledger(config, data.as_ref())?;
-    let config = &ledger.next;
+    let saved_values = open_saved_values(config, data.as_ref())?;
+    let config = &saved_values.next;
     if let Some(layer) = start_options.layers.lowest() {
         enrolment::check_open(config, data.as_ref(), layer)?;
     }
     let entered = enrolment::enter(config, data.as_ref()).await;
-    entered.map_err(|error| blame_saved_values(ledger.clone(), error))?;
-    let inner = open(ledger.clone(), start_options, &base_dirs, data, handlers_on)
-        .map_err(|error| blame_saved_values(ledger, error))?;
+    entered.map_err(|error| blame_saved_values(saved_values.clone(), error))?;
+    let inner = open(saved_values.clone(), start_options, &base_dirs, data, handlers_on)
+        .map_err(|error| blame_saved_values(saved_values, error))?;
     let is_migrating = inner.core.scope.as_ref().is_some_and(|scope| scope.is_migrating());
     boxed(inner.core.durable.follow_scope(is_migrating)).await;
     if let Some(scope) = &inner.core.scope {
@@ -177,13 +179,13 @@ async fn enter_and_open(
 
 /// Creates and starts all components in dependency order.
 fn open(
-    ledger: ConfigLedger,
+    saved_values: SavedValues,
     mut start_options: StartOptions,
     base_dirs: &BaseDirs,
     data: Option<DataDir>,
     handlers_on: Option<Handle>,
 ) -> Result<Inner, StartError> {
-    let mut config = ledger.next.clone();
+    let mut config = saved_values.next.clone();
     let clock = Arc::new(TokioClock::default());
     let feed = EventLog::default();
     let credentials = credentials::files(&config, data.as_ref());
@@ -286,7 +288,7 @@ fn open(
         gateway: OnceLock::new(),
         plugins: OnceLock::new(),
         signer,
-        ledger: ArcSwap::from_pointee(ledger),
+        saved_values: ArcSwap::from_pointee(saved_values),
         restart: OnceLock::new(),
         is_restarting: Default::default(),
         config_lock: Mutex::new(()),
@@ -364,7 +366,7 @@ fn discovery(
     let is_isolated = config.node.isolated;
     let files = data.filter(|_| !is_isolated).map(saved_files);
     let seeds = if is_isolated { SeedList::default() } else { seeds(config, &core.transport.local()) };
-    let mut discovery = Discovery::new(core.clone(), groups.clone(), clock, seeds, files, seed);
+    let mut discovery = Discovery::new(core.clone(), Box::new(groups.clone()), clock, seeds, files, seed);
     discovery.resolver = Resolver::new(&config.bootstrap.dns_servers);
     discovery.nearby = MulticastPeers::new(config.bootstrap.multicast && !is_isolated);
     if enrolment::is_deferred(config, data) {

@@ -14,7 +14,6 @@ pub(crate) mod first_seeds;
 pub(crate) mod gossip;
 #[cfg_attr(not(feature = "coordination"), path = "wiring/no_groups.rs")]
 pub(crate) mod groups;
-pub(crate) mod lineage;
 pub(crate) mod multicast;
 pub(crate) mod network;
 pub(crate) mod renames;

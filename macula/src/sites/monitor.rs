@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use macula_diagnostics::sites::schedule::{BACKOFF, Presence};
 use macula_membership::names::claimed_name;
 use macula_membership::{EventError, Member, MemberState, Membership as _};
 use macula_proto::NodeId;
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{SiteHealth, SiteQueryError, SiteState, SiteStatus, query, reporting};
 use crate::node::wiring::sites::Monitor;
-use crate::node::wiring::sites::schedule::{BACKOFF, Presence};
 use crate::node::wiring::tags;
 use crate::{Node, Operator, WeakNode};
 
@@ -37,14 +37,15 @@ impl Operator<'_> {
             let Some(entry) = roster.entries().get(id) else { continue };
             let status = match monitor.schedule.is_online(id) {
                 Some(true) => {
-                    let reported = status_of(entry.report.as_ref().map(|it| it.health).unwrap_or_default());
+                    let reported =
+                        SiteStatus::from(entry.report.as_ref().map(|it| it.health).unwrap_or_default());
                     let has_clone = !entry.succession.active_clones(now).is_empty();
                     if has_clone { reported.max(SiteStatus::Degraded) } else { reported }
                 }
                 Some(false) => SiteStatus::Offline,
                 None if *id != self.node.node_id() => continue,
                 None if monitor.schedule.is_cut_off() => SiteStatus::CutOff,
-                None => status_of(own_health),
+                None => SiteStatus::from(own_health),
             };
             match statuses.last_mut().filter(|(last, _)| last == name) {
                 Some((_, other)) => *other = combined(*other, status),
@@ -215,14 +216,6 @@ async fn follow_reports(weak: WeakNode) {
 
 fn name_of(node: &Node, id: NodeId, claimed: Option<&str>) -> String {
     node.inner.core.naming.label_with(&id, claimed).map_or_else(|| id.short(), |label| label.to_string())
-}
-
-const fn status_of(health: SiteHealth) -> SiteStatus {
-    match health {
-        SiteHealth::Healthy => SiteStatus::Healthy,
-        SiteHealth::Degraded => SiteStatus::Degraded,
-        SiteHealth::Unhealthy => SiteStatus::Unhealthy,
-    }
 }
 
 /// Returns the status of a site with two nodes, which is offline only if both are.

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_diagnostics::sites::encoding::{report_from_wire, sighting_from_wire, sighting_to_wire, words};
+use macula_diagnostics::sites::roster::{Roster, Sighting};
 use macula_files::sys::DiskSpace;
 use macula_proto::erase::boxed;
-use macula_proto::{Clock as _, Frame, FrameKind, NodeId, SystemClock, wire};
+use macula_proto::{Frame, FrameKind, NodeId, wire};
 use macula_transport::tasks::TaskSet;
 use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::time::timeout;
 
-use super::{BacklogSize, SiteHealth, SiteReport};
+use super::{BacklogSize, SiteHealth, SiteReport, add_backlog};
 use crate::admin::AdminRequest;
 use crate::diagnostics::{Health, Verdict};
-use crate::node::wiring::sites::roster::{Roster, Sighting};
 use crate::plugin::PluginStatus;
 use crate::{BoxFuture, Node, sys};
 
@@ -27,12 +28,6 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Maximum number of absent nodes in one query.
 const ABSENT_MAX: usize = 256;
-
-/// Maximum number of checks and of plugins in a report.
-const NAMES_MAX: usize = 32;
-
-/// Maximum length of the name of a check or a plugin, and of a version.
-const WORD_BYTES_MAX: usize = 64;
 
 /// The reason why a live site has not reported its status.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -176,31 +171,21 @@ fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, Re
     if node.operator().authorize(from, AdminRequest::SiteStatus).is_err() {
         return Ok(wire::SiteTold { is_refused: true, ..Default::default() });
     }
-    let report = own_report(node);
+    let status = own_status(node);
     let roster = node.inner.sites.roster();
     let sightings = asked.absent.into_iter().take(ABSENT_MAX).filter_map(|id| {
         let entry = roster.entries().get(&NodeId::try_from(&*id).ok()?)?;
         Some(sighting_to_wire(id, entry.sighting.clone()))
     });
-    Ok(wire::SiteTold {
-        is_refused: false,
-        health: report.health as u32,
-        failed_checks: report.failed_checks,
-        outbox_messages: report.outbox.messages,
-        outbox_bytes: report.outbox.bytes,
-        failing_plugins: report.failing_plugins,
-        sightings: sightings.collect(),
-        disk_free_bytes: report.disk_free_bytes,
-        memory_free_bytes: report.memory_free_bytes,
-        clients: report.clients,
-        lost_messages: report.lost_messages,
-        quiet_secs: report.quiet_secs,
-        session_messages: report.session_messages,
-    })
+    Ok(wire::SiteTold { sightings: sightings.collect(), ..status })
+}
+
+pub(super) fn own_report(node: &Node) -> SiteReport {
+    report_from_wire(own_status(node))
 }
 
 /// Returns this node's status. It has no topics and no free text, because without a policy every member may ask for it.
-pub(super) fn own_report(node: &Node) -> SiteReport {
+fn own_status(node: &Node) -> wire::SiteTold {
     let operator = node.operator();
     let checked = node.health_now();
     let health = match checked.health() {
@@ -212,17 +197,19 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
     let mut outbox = BacklogSize::default();
     for backlog in operator.backlogs() {
         if !backlog.is_local || backlog.name.starts_with(macula_stream::UNROUTED_QUEUE) {
-            outbox.add(&backlog);
+            add_backlog(&mut outbox, &backlog);
         }
     }
     let is_failing = |status: &PluginStatus| status.error.is_some() || status.failing.is_some();
     let plugins = operator.plugins().map(|host| host.statuses()).unwrap_or_default();
     let clients = operator.gateway().map(|gateway| gateway.clients()).unwrap_or_default();
-    SiteReport {
-        at_ms: SystemClock::default().unix().0,
-        health,
+    wire::SiteTold {
+        is_refused: false,
+        sightings: Vec::new(),
+        health: health as u32,
         failed_checks: words(failed.map(|check| check.name.to_owned())),
-        outbox,
+        outbox_messages: outbox.messages,
+        outbox_bytes: outbox.bytes,
         failing_plugins: words(plugins.into_iter().filter(|(_, it)| is_failing(it)).map(|(name, _)| name)),
         disk_free_bytes: operator.data_dir().and_then(|path| DiskSpace::of(path).ok()?.known_free_bytes()),
         memory_free_bytes: sys::available_memory_bytes(),
@@ -232,76 +219,5 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
         ),
         lost_messages: operator.losses().iter().map(|loss| loss.messages).sum(),
         quiet_secs: operator.gateway().and_then(|gateway| gateway.quiet_for()).map(|time| time.as_secs()),
-    }
-}
-
-fn report_from_wire(told: wire::SiteTold) -> SiteReport {
-    SiteReport {
-        at_ms: SystemClock::default().unix().0,
-        health: match told.health {
-            0 => SiteHealth::Healthy,
-            1 => SiteHealth::Degraded,
-            _ => SiteHealth::Unhealthy,
-        },
-        failed_checks: words(told.failed_checks),
-        outbox: BacklogSize { messages: told.outbox_messages, bytes: told.outbox_bytes },
-        failing_plugins: words(told.failing_plugins),
-        disk_free_bytes: told.disk_free_bytes,
-        memory_free_bytes: told.memory_free_bytes,
-        clients: told.clients,
-        lost_messages: told.lost_messages,
-        quiet_secs: told.quiet_secs,
-        session_messages: told.session_messages,
-    }
-}
-
-fn sighting_to_wire(id: Bytes, seen: Sighting) -> wire::SiteSighting {
-    wire::SiteSighting {
-        id,
-        name: seen.name.unwrap_or_default(),
-        version: seen.version.unwrap_or_default(),
-        address: seen.address.map(|address| address.to_string()).unwrap_or_default(),
-        at_ms: seen.at_ms.unwrap_or(0),
-        is_approximate: seen.is_approximate,
-        has_left: seen.has_left,
-    }
-}
-
-fn sighting_from_wire(seen: wire::SiteSighting) -> Option<(NodeId, Sighting)> {
-    let id = NodeId::try_from(&*seen.id).ok()?;
-    let sighting = Sighting {
-        name: Some(seen.name).filter(|name| is_word(name)),
-        version: Some(seen.version).filter(|version| is_word(version)),
-        address: seen.address.parse().ok(),
-        at_ms: Some(seen.at_ms.min(SystemClock::default().unix().0)),
-        is_approximate: seen.is_approximate,
-        has_left: seen.has_left,
-        ..Sighting::default()
-    };
-    (seen.at_ms > 0).then_some((id, sighting))
-}
-
-/// Returns the first names that are fit to be stored and shown.
-fn words(names: impl IntoIterator<Item = String>) -> Vec<String> {
-    let mut names: Vec<String> = names.into_iter().filter(|name| is_word(name)).take(NAMES_MAX).collect();
-    names.dedup();
-    names
-}
-
-fn is_word(text: &str) -> bool {
-    (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_report_keeps_only_a_bounded_number_of_printable_names() {
-        let unfit = ["\u{1b}[2J".to_owned(), String::new(), "x".repeat(WORD_BYTES_MAX + 1)];
-        let failing_plugins = unfit.into_iter().chain((0..100).map(|number| format!("p{number}"))).collect();
-        let report = report_from_wire(wire::SiteTold { health: 7, failing_plugins, ..Default::default() });
-        assert_eq!((report.failing_plugins.len(), &*report.failing_plugins[0]), (NAMES_MAX, "p0"));
-        assert_eq!(report.health, SiteHealth::Unhealthy);
     }
 }

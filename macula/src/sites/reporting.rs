@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use macula_config::ConfigDifference;
 use macula_membership::EventError;
 use macula_proto::erase::boxed;
 use macula_proto::spelling::canonical;
@@ -10,7 +11,6 @@ use macula_transport::tasks::spawn_blocking;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::audited_config::ConfigDifference;
 use super::undelivered;
 use crate::diagnostics::{NodeEvents, Verdict};
 use crate::{Error, Node, Publish, WeakNode};

@@ -16,7 +16,14 @@ use crate::command::{cargo, output, watch};
 const INTERNAL: &str = "macula-gateway-core";
 
 /// The libraries that no release had. They are described too, because the others may re-export their items.
-const UNRELEASED_LIBRARIES: [&str; 3] = ["macula-files", "macula-gateway-clients", "macula-gateway-sessions"];
+const UNRELEASED_LIBRARIES: [&str; 6] = [
+    "macula-backup",
+    "macula-checker",
+    "macula-files",
+    "macula-fleet",
+    "macula-gateway-clients",
+    "macula-gateway-sessions",
+];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --document-private-items --document-hidden-items --output-format=json --cap-lints=allow";

@@ -11,10 +11,11 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 39] = [
     ("macula-testkit", 0, Some(&[])),
     ("macula-proto", 0, Some(&[])),
     ("macula-files", 0, Some(&[])),
+    ("macula-checker", 0, Some(&[])),
     ("macula-transport", 1, Some(&["macula-proto", "macula-files"])),
     ("macula-membership", 2, Some(&["macula-proto", "macula-transport"])),
     ("macula-dht", 2, Some(&["macula-proto", "macula-transport"])),
@@ -31,7 +32,13 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
     (
         "macula-consensus",
         4,
-        Some(&["macula-files", "macula-proto", "macula-transport", "macula-consensus-store"]),
+        Some(&[
+            "macula-files",
+            "macula-proto",
+            "macula-transport",
+            "macula-consensus-store",
+            "macula-checker",
+        ]),
     ),
     ("macula-state", 4, Some(&["macula-files", "macula-proto", "macula-transport", "macula-storage"])),
     (
@@ -43,17 +50,19 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
     ("macula-mqtt", 6, Some(&["macula-proto", "macula-pubsub"])),
     ("macula-diagnostics", 6, None),
     ("macula-config", 7, None),
-    ("macula", 8, None),
-    ("macula-http", 9, Some(&["macula-proto", "macula"])),
-    ("macula-console", 10, Some(&["macula-proto", "macula", "macula-http"])),
+    ("macula-backup", 8, None),
+    ("macula", 9, None),
+    ("macula-fleet", 10, Some(&["macula-proto", "macula"])),
+    ("macula-http", 10, Some(&["macula-proto", "macula"])),
+    ("macula-console", 11, Some(&["macula-proto", "macula", "macula-http", "macula-fleet"])),
     (
         "macula-gateway-clients",
-        10,
+        11,
         Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-storage"]),
     ),
     (
         "macula-gateway-sessions",
-        11,
+        12,
         Some(&[
             "macula-proto",
             "macula-mqtt",
@@ -65,7 +74,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
     ),
     (
         "macula-gateway-core",
-        12,
+        13,
         Some(&[
             "macula-proto",
             "macula-mqtt",
@@ -77,12 +86,12 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
     ),
     (
         "macula-links",
-        13,
+        14,
         Some(&["macula-proto", "macula-mqtt", "macula", "macula-http", "macula-gateway-core"]),
     ),
     (
         "macula-gateway",
-        14,
+        15,
         Some(&[
             "macula-proto",
             "macula-mqtt",
@@ -92,24 +101,24 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 36] = [
             "macula-links",
         ]),
     ),
-    ("macula-plugin", 10, Some(&["macula-proto", "macula"])),
+    ("macula-plugin", 11, Some(&["macula-proto", "macula"])),
     (
         "macula-ctl",
-        15,
+        16,
         Some(&["macula-proto", "macula", "macula-console", "macula-gateway", "macula-plugin"]),
     ),
-    ("macula-simulated-os", 14, Some(&[])),
-    ("macula-sim", 15, None),
-    ("macula-bench", 15, None),
-    ("macula-torture", 15, None),
-    ("macula-fuzz", 15, None),
-    ("macula-features-all", 16, None),
-    ("xtask", 16, Some(&["macula-testkit"])),
+    ("macula-simulated-os", 15, Some(&[])),
+    ("macula-sim", 16, None),
+    ("macula-bench", 16, None),
+    ("macula-torture", 16, None),
+    ("macula-fuzz", 16, None),
+    ("macula-features-all", 17, None),
+    ("xtask", 17, Some(&["macula-testkit"])),
 ];
 
 /// The modules of `macula/src` from the bottom up, each followed by the names that the crate root re-exports
 /// from it. A module may import only those before it.
-const FACADE: [&str; 32] = [
+const FACADE: [&str; 31] = [
     "sys",
     "data_dir",
     "descriptors",
@@ -118,7 +127,6 @@ const FACADE: [&str; 32] = [
     "bootstrap",
     "plugin",
     "supervisor",
-    "usage",
     "testing",
     "payload Decode Json MsgPack Protobuf reply",
     "config Config",

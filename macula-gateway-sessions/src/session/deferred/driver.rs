@@ -11,7 +11,7 @@ use macula_proto::erase::boxed;
 use crate::delivery::{SendRetained, Subscription};
 use crate::router::RetainedValues;
 use crate::session::lookups::Lookups;
-use crate::session::start::{Held, StartId};
+use crate::session::start::{Postponed, StartId};
 use crate::session::state::{Session, SessionState};
 
 /// Size of the unacknowledged retained values at which no further one is loaded.
@@ -119,14 +119,14 @@ impl Lookups {
         let found = self.look_up_retained(&pattern).await;
         let mut state = session.state.lock();
         // The values must not suppress earlier messages, which publishers may still be forwarding to this session.
-        let (_, held) = state.end_lookup(start, &Arc::default());
+        let (_, postponed) = state.end_lookup(start, &Arc::default());
         if let Some(subscription) = state.subscriptions.unshared(&pattern)
             && state.deferred.needs_lookup(&subscription)
             && state.ownership.follows().is_none()
         {
             state.queue_missing(&subscription, &found);
         }
-        for Held { incoming, message } in held {
+        for Postponed { incoming, message } in postponed {
             state.enqueue(incoming, &message);
         }
         state.presence.wake();

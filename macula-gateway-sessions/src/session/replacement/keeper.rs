@@ -35,9 +35,9 @@ pub(super) struct Keeper {
     host: Arc<Host>,
     directory: Option<PathBuf>,
     boards: Mutex<Vec<Board>>,
-    /// Held while the files change.
+    /// Locked while the files change.
     saving: tokio::sync::Mutex<()>,
-    /// Held during a delivery, since a board assembles one copy at a time.
+    /// Locked during a delivery, since a board assembles one copy at a time.
     delivering: tokio::sync::Mutex<()>,
 }
 

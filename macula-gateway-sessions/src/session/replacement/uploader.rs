@@ -43,7 +43,7 @@ pub(super) struct Uploader {
     host: Arc<Host>,
     /// The servers that have asked for updates, each with the token that ends them.
     watchers: Mutex<Vec<(NodeId, CancellationToken)>>,
-    /// Held during an update, since a server assembles one copy at a time.
+    /// Locked during an update, since a server assembles one copy at a time.
     turn: tokio::sync::Mutex<()>,
     lists_sent: AtomicU64,
 }
@@ -197,7 +197,7 @@ impl Uploader {
     async fn final_inventory(&self) -> Inventory {
         self.host.node().operator().proxy().pause_intake(FINAL_PAUSE);
         let _ = timeout(SETTLE_TIMEOUT, self.host.router().caught_up()).await;
-        self.host.all().iter().for_each(|session| session.state.lock().release_held());
+        self.host.all().iter().for_each(|session| session.state.lock().release_postponed());
         let has_replicas = self.host.replication().has_replicas();
         let unreplicated =
             if has_replicas { boxed(self.host.depart(SETTLE_TIMEOUT)).await } else { Vec::new() };

@@ -1,4 +1,4 @@
-//! Drives a server's [`WillLedger`], and stores it with one file for each site.
+//! Drives a server's [`WillTable`], and stores it with one file for each site.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::ledger::{Job, Review, Task, WillLedger};
 use super::message::{ExportedWill, REPORT_DELAY, ServerRequest, WillUpdate, call};
+use super::table::{Job, Review, Task, WillTable};
 use crate::session::host::Host;
 use crate::session::wills::LOSS_NAME;
 
@@ -42,7 +42,7 @@ const BACKLOG_TIMEOUT: Duration = Duration::from_secs(30);
 struct WillServer {
     host: Arc<Host>,
     directory: Option<PathBuf>,
-    ledger: Mutex<WillLedger>,
+    table: Mutex<WillTable>,
     changed: Notify,
 }
 
@@ -56,7 +56,7 @@ pub(in crate::session) fn serve_wills(host: &Arc<Host>) {
         return tracing::warn!("`fleet.wills` has no effect on a node with a scope: set it at the server");
     }
     let directory = operator.data_dir().map(|path| path.join(DIRECTORY));
-    let mut ledger = WillLedger::new(Instant::now());
+    let mut table = WillTable::new(Instant::now());
     if let Some(Ok(mut entries)) = directory.as_ref().map(fs::read_dir) {
         while let Some(Ok(entry)) = entries.next() {
             let path = entry.path();
@@ -65,11 +65,11 @@ pub(in crate::session) fn serve_wills(host: &Arc<Host>) {
                     serde_json::from_slice(it)
                 })
             {
-                ledger.restore(site);
+                table.restore(site);
             }
         }
     }
-    let server = WillServer { host: host.clone(), directory, ledger: ledger.into(), changed: Notify::new() };
+    let server = WillServer { host: host.clone(), directory, table: table.into(), changed: Notify::new() };
     host.spawn_until_closed(boxed(Arc::new(server).run()));
 }
 
@@ -106,7 +106,7 @@ impl WillServer {
                     biased;
                     () = sleep_until(deadline.unwrap_or(earliest)), if deadline.is_some() => break,
                     event = events.recv() => match event {
-                        Ok(Event::Left(member)) => self.ledger.lock().on_left(&member.id()),
+                        Ok(Event::Left(member)) => self.table.lock().on_left(&member.id()),
                         Err(EventError::Closed) => return,
                         _ => {}
                     },
@@ -123,7 +123,7 @@ impl WillServer {
         // A node cannot suppress the wills of a certified scope by claiming its prefix.
         let certified = self.host.node().operator().mesh().scope_of(&call.caller).unwrap_or_default();
         let site = hash(&[certified.as_bytes(), &[0], update.scope.as_bytes()]);
-        let checksum = self.ledger.lock().update(site, call.caller, update).map_err(HandlerError::new)?;
+        let checksum = self.table.lock().update(site, call.caller, update).map_err(HandlerError::new)?;
         self.changed.notify_one();
         Ok(Reply::new(checksum.map_or_else(|| "null".to_owned(), |sum| sum.to_string())))
     }
@@ -141,9 +141,9 @@ impl WillServer {
             it.id() != node.node_id() && it.state == MemberState::Alive && !operator.is_silent(&it.id())
         };
         let is_alone = !members.iter().any(answers);
-        let mut ledger = self.ledger.lock();
-        ledger.retire(Instant::now(), &|id| !present.contains(id) && operator.mesh().is_retired(id));
-        ledger.review(Instant::now(), &|id| present.contains(id), is_alone)
+        let mut table = self.table.lock();
+        table.retire(Instant::now(), &|id| !present.contains(id) && operator.mesh().is_retired(id));
+        table.review(Instant::now(), &|id| present.contains(id), is_alone)
     }
 
     /// Writes or deletes the files of sites, and returns whether that has succeeded.
@@ -154,7 +154,7 @@ impl WillServer {
             let mut failure = None;
             for (site, content) in files {
                 if let Err(error) = write(&directory, site, content.as_deref()) {
-                    server.ledger.lock().on_write_failed(site);
+                    server.table.lock().on_write_failed(site);
                     failure = Some(error);
                 }
             }
@@ -176,7 +176,7 @@ impl WillServer {
                 call(self.host.node(), job.gateway, request.unwrap_or_default()).await.is_some()
             }
         };
-        self.ledger.lock().finish(&job, has_succeeded, Instant::now());
+        self.table.lock().finish(&job, has_succeeded, Instant::now());
         self.changed.notify_one();
     }
 

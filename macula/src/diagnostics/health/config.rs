@@ -10,13 +10,15 @@ use crate::config::Origin;
 
 impl Node {
     pub(super) fn config_checks(&self) -> Vec<HealthFinding> {
-        let ledger = self.inner.ledger.load();
-        let problems = ledger.problems().into_iter();
+        let saved_values = self.inner.saved_values.load();
+        let problems = saved_values.problems().into_iter();
         let mut findings: Vec<_> =
             problems.map(|it| Finding::warning(CONFIG, it.message, it.advice)).collect();
-        if ledger.trial_timeout().is_some() {
-            findings
-                .push(Finding::ok(CONFIG, format!("a remote change of {} is on trial", ledger.trial_keys())));
+        if saved_values.trial_timeout().is_some() {
+            findings.push(Finding::ok(
+                CONFIG,
+                format!("a remote change of {} is on trial", saved_values.trial_keys()),
+            ));
         }
         for change in self.operator().config().pending_file_changes() {
             let advice = "run `macula_ctl config check` on the file, and then `macula_ctl restart`";

@@ -213,6 +213,6 @@ fn task_condition(tasks: &[TaskStatus], name: &str) -> TaskCondition {
         TaskState::Running => TaskCondition::Running,
         TaskState::Restarting => TaskCondition::Restarting(cause),
         TaskState::Failed => TaskCondition::Failed(cause),
-        TaskState::Stopped => TaskCondition::Stopped,
+        _ => TaskCondition::Stopped,
     }
 }

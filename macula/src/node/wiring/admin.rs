@@ -12,6 +12,7 @@ use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, NodeId, decode_addrs, encode_addrs};
+use macula_transport::resumable::printable;
 use macula_transport::{AnyRx, AnyTransport, AnyTx, ResetCode, StreamError, StreamRx, StreamTx, Transport};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::Semaphore;
@@ -29,9 +30,6 @@ const BUFFER_BYTES: usize = 32 * 1024;
 
 /// Time for which a caller's writes are discarded after the other node has closed the connection.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-
-/// Maximum length of a peer's reason that is passed on.
-const REASON_CHARS_MAX: usize = 512;
 
 /// An error from connecting to another node's admin API.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -149,12 +147,6 @@ pub(crate) async fn ask_for_probe(
     let answer =
         answer.filter(|answer| answer.kind() == FrameKind::ADMIN_PROBED).ok_or("it did not answer")?;
     if answer.payload().is_empty() { Ok(()) } else { Err(printable(answer.payload())) }
-}
-
-/// Makes a peer's text fit for one line of a message.
-pub(crate) fn printable(reason: &[u8]) -> String {
-    let reason = String::from_utf8_lossy(reason);
-    reason.chars().filter(|character| !character.is_control()).take(REASON_CHARS_MAX).collect()
 }
 
 /// Copies bytes in both directions until one side closes the connection.

@@ -12,7 +12,7 @@ use macula_discovery::{
     TargetStatus,
 };
 use macula_membership::{Event, EventError, EventReceiver, Member, MemberState, Membership, MembershipError};
-use macula_proto::erase::boxed;
+use macula_proto::erase::{BoxFuture, boxed};
 use macula_proto::{Capabilities, Clock, Contact, NetworkInfo, NodeId, Reachability, Timestamp, report};
 use macula_pubsub::Scope;
 use macula_stream::JoinView;
@@ -26,7 +26,6 @@ use super::enrolment_wait::EnrolmentWait;
 use crate::error::JoinError;
 use crate::node::core::Core;
 use crate::node::readiness::Deadline;
-use crate::node::wiring::groups::Groups;
 use crate::node::wiring::{anchors, first_seeds, network, segments};
 
 /// Time allowed for discovering nodes by multicast and joining through them.
@@ -57,6 +56,16 @@ pub(crate) enum Milestone {
     Joined,
 }
 
+/// The part of coordination and shared state in leaving the mesh and returning to it.
+pub(crate) trait GroupDeparture: Send + Sync {
+    fn leave_mesh(&self) -> BoxFuture<'_, ()>;
+
+    fn return_to_mesh(&self);
+
+    /// Stops sending state updates to a peer, after this node has left the mesh.
+    fn peer_lost(&self, id: &NodeId);
+}
+
 /// Joins and leaves the mesh on behalf of a node. Dereferences to the node's [`PeerSources`].
 pub(crate) struct Discovery {
     joiner: Joiner<Layers>,
@@ -67,7 +76,7 @@ pub(crate) struct Discovery {
 impl Discovery {
     pub(crate) fn new(
         core: Core,
-        groups: Groups,
+        groups: Box<dyn GroupDeparture>,
         clock: Arc<dyn Clock>,
         mut seeds: SeedList,
         files: Option<SavedFiles>,
@@ -376,7 +385,7 @@ impl DerefMut for Discovery {
 /// Adapts a node's layers to [`Mesh`].
 struct Layers {
     core: Core,
-    groups: Groups,
+    groups: Box<dyn GroupDeparture>,
     /// The members through which this node has joined, each with the time since which it had been alive.
     synced: Mutex<BTreeMap<NodeId, Timestamp>>,
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use macula_config::data_dir::restore_record;
 use macula_config::{Origin, credentials};
 use macula_discovery::{Resolver, Seed};
 use macula_proto::Contact;
@@ -16,7 +17,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::durable::is_chosen_name;
 use super::first_seeds;
-use super::restoration::record;
 use crate::StartError;
 use crate::config::{Config, ConfigError};
 use crate::data_dir::DataDir;
@@ -123,7 +123,7 @@ pub(crate) fn provenance(config: &Config, data: &DataDir) -> Provenance {
     let is_renamed = data.last_name().is_some_and(|last| is_chosen_name(&last) && last != config.node.name);
     let of_config =
         if is_renamed || config.node.isolated { Provenance::Uncertain } else { Provenance::Original };
-    of_config.max(record::provenance(data))
+    of_config.max(restore_record::provenance(data))
 }
 
 /// Opens a transport with the node's certificate, which a member refuses while another process has the same key.

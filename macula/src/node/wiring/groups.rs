@@ -20,14 +20,16 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 
+use crate::BoxFuture;
 use crate::StartError;
 use crate::config::{Config, GroupTiming, Origin};
 use crate::data_dir::DataDir;
 use crate::node::clock::{BootClock, DatedClock};
-use crate::node::core::{Core, PeerView, Platform, Streams, task};
+use crate::node::core::{Core, PeerView, task};
 use crate::node::options::StartOptions;
+use crate::node::router::{Platform, Streams};
 use crate::node::wiring::capture::Captures;
-use crate::node::wiring::discovery::Discovery;
+use crate::node::wiring::discovery::{Discovery, GroupDeparture};
 use crate::node::wiring::restoration::Restoration;
 use crate::node::wiring::retained;
 use crate::node::wiring::site_classifier::SiteClassifier;
@@ -263,20 +265,6 @@ impl Groups {
         self.metrics.register(groups);
         self.layer.metrics().register(groups);
         self.state.register_metrics(registry.sub_registry_with_prefix("state"));
-    }
-
-    /// Gives up this node's leaderships, locks and votes before it leaves the mesh.
-    pub(crate) async fn leave_mesh(&self) {
-        self.layer.leave_mesh().await;
-    }
-
-    pub(crate) fn return_to_mesh(&self) {
-        self.layer.return_to_mesh();
-    }
-
-    /// Stops sending state updates to a peer, after this node has left the mesh.
-    pub(crate) fn peer_lost(&self, id: &NodeId) {
-        self.state.lost(id);
     }
 
     /// Prepares for shutdown, so that any further changes are sent to the current replicas.
@@ -532,5 +520,19 @@ fn settings(
         #[cfg(feature = "testing")]
         plant: _start_options.injected.plant,
         ..CoordinationConfig::default()
+    }
+}
+
+impl GroupDeparture for Groups {
+    fn leave_mesh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.layer.leave_mesh())
+    }
+
+    fn return_to_mesh(&self) {
+        self.layer.return_to_mesh();
+    }
+
+    fn peer_lost(&self, id: &NodeId) {
+        self.state.lost(id);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_discovery::{Advertiser, Seed};
-use macula_membership::{Member, Membership as _};
+use macula_membership::Membership as _;
 use macula_proto::{Capabilities, NETWORK_TAG, NetworkInfo, NodeId, Reachability};
 use macula_transport::{HangUp as _, QuicTransport, RelayConfig, Transport as _, is_global};
 use tokio::sync::watch;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::node::core::{Core, task};
 use crate::node::wiring::anchors::{HOSTS_TAG, hosts_tag};
-use crate::node::wiring::{segments, tags};
+use crate::node::wiring::tags;
 use crate::supervisor::{SpawnError, Supervisor};
 
 /// How long a running node must depend on its relay before it tells the mesh. When the only server restarts, many sites
@@ -47,18 +47,6 @@ pub(crate) fn advertiser(core: &Core, config: &Config) -> Option<Arc<Advertiser>
     let advertiser = Advertiser::new(listen, core.events.clone(), move |addrs| quic.set_advertised(addrs));
     advertiser.set(config.advertised());
     Some(Arc::new(advertiser))
-}
-
-/// Passes a member's current state to the transport and the segments.
-pub(crate) fn learn_member(core: &Core, member: &Member) {
-    let Some(quic) = core.transport.as_quic().filter(|_| core.membership.supports_tags()) else { return };
-    segments::learn_member(&core.peer_view.trust_store, member, quic.local().id);
-    if member.state.is_present() {
-        quic.learn_member(member.id(), member.network());
-    } else {
-        quic.forget_member(member.id());
-        segments::review_peer(&core.peer_view.trust_store, &core.membership, quic, member.id());
-    }
 }
 
 /// Waits until this node has published its reachability, if the connected `peer` can test it from the internet.
@@ -189,38 +177,5 @@ fn with_last_relays(mut current: NetworkInfo, published: NetworkInfo) -> Network
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_brief_dependence_on_the_relay_is_not_published() {
-        let start = Instant::now();
-        let mut delay = RelayedDelay::new(start);
-        let mut is_published = false;
-        let findings = [
-            (1, true),
-            (2, false),
-            (60, true),
-            (61, false),
-            (80, true),
-            (315, true),
-            (320, true),
-            (321, true),
-        ];
-        let published = findings.map(|(secs, is_relayed)| {
-            is_published = delay.apply(is_relayed, is_published, start + Duration::from_secs(secs));
-            is_published
-        });
-        assert_eq!(published, [true, false, false, false, false, false, true, true]);
-    }
-
-    #[test]
-    fn lost_relays_stay_published_until_they_are_replaced_or_not_needed() {
-        let published = NetworkInfo::from_tag("private via=0101010101010101");
-        let next = |current| with_last_relays(NetworkInfo::from_tag(current), published.clone());
-        assert_eq!(next("private"), published);
-        for current in ["private via=0202020202020202", "public relay"] {
-            assert_eq!(next(current), NetworkInfo::from_tag(current));
-        }
-    }
-}
+#[path = "network_test.rs"]
+mod tests;

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use macula_proto::NodeId;
 use prometheus_client::registry::Registry;
 
+use crate::BoxFuture;
 use crate::config::Config;
 use crate::data_dir::DataDir;
-use crate::node::core::{Core, Platform};
+use crate::node::core::Core;
 use crate::node::options::StartOptions;
-use crate::node::wiring::discovery::Discovery;
+use crate::node::router::Platform;
+use crate::node::wiring::discovery::{Discovery, GroupDeparture};
 use crate::supervisor::{SpawnError, Supervisor};
 use crate::{Node, StartError};
 
@@ -55,15 +57,17 @@ impl Groups {
 
     pub(crate) const fn register_metrics(&self, _registry: &mut Registry) {}
 
-    pub(crate) fn leave_mesh(&self) -> Ready<()> {
-        ready(())
+    pub(crate) const fn say_goodbye(&self) {}
+}
+
+impl GroupDeparture for Groups {
+    fn leave_mesh(&self) -> BoxFuture<'_, ()> {
+        Box::pin(ready(()))
     }
 
-    pub(crate) const fn return_to_mesh(&self) {}
+    fn return_to_mesh(&self) {}
 
-    pub(crate) const fn peer_lost(&self, _id: &NodeId) {}
-
-    pub(crate) const fn say_goodbye(&self) {}
+    fn peer_lost(&self, _id: &NodeId) {}
 }
 
 impl Node {

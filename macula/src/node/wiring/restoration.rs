@@ -11,27 +11,22 @@
 //! Any counter on the disk goes back with it, so numbers that must grow continue from the wall clock instead.
 //! [`Restoration::clock_wait_reason`] holds them back while that clock is evidently behind.
 
-pub(crate) mod record;
-
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_config::data_dir::restore_record::{RestoreRecord, record_generation};
 use macula_proto::{Clock, NodeId, SystemClock, UnixMillis};
 use macula_stream::Durable;
 use macula_transport::AnyTransport;
-use macula_transport::QuicTransport;
-use macula_transport::runtime::anywhere;
 use macula_transport::tasks::spawn_blocking;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use self::record::{RestoreRecord, record_generation};
 use super::sites::SiteKeeper;
-use crate::Operator;
 use crate::data_dir::DataDir;
 use crate::layers::AnyDirectory;
 
@@ -202,7 +197,7 @@ impl Restoration {
     }
 
     /// Ends the [wait for the clock](Self::clock_wait_reason), and returns whether there was one.
-    async fn trust_clock(&self) -> io::Result<bool> {
+    pub(crate) async fn trust_clock(&self) -> io::Result<bool> {
         if self.clock_wait_reason().is_none() {
             return Ok(false);
         }
@@ -232,165 +227,29 @@ impl Restoration {
         self.progress.lock().record = record;
         Ok(())
     }
-}
 
-/// Restored and copied nodes.
-impl Operator<'_> {
-    /// Lets a restored node stop waiting for the members that it may have had, and returns whether it was waiting.
-    ///
-    /// The caller confirms that the original node is off, and that the absent members are gone or had no vote. Otherwise,
-    /// entries that they have confirmed since the backup are lost. A restored or copied node may then also change its
-    /// roles with a ticket.
-    ///
-    /// A new server that waits for the absent members of a Raft group founds an empty group in its place.
-    ///
-    /// # Errors
-    /// The system's error if the decision cannot be saved.
-    pub async fn resume_after_restore(self) -> io::Result<bool> {
-        #[cfg(feature = "coordination")]
-        if self.node.inner.groups.layer.replace_absent_groups() {
-            return Ok(true);
-        }
-        let Some(restoration) = self.node.inner.restoration.as_ref().filter(|it| !it.is_isolated) else {
+    /// Records that the original and the absent members are gone. Returns whether the node was waiting for them.
+    pub(crate) async fn confirm(&self) -> io::Result<bool> {
+        if self.is_isolated {
             return Ok(false);
-        };
-        let was_waiting = !restoration.has_resumed();
+        }
+        let was_waiting = !self.has_resumed();
         let confirm = |record: &mut RestoreRecord| {
             record.has_resumed = true;
             record.is_confirmed = true;
         };
-        anywhere(restoration.save(confirm)).await.map(|()| was_waiting)
+        self.save(confirm).await.map(|()| was_waiting)
     }
 
-    /// Lets a restored node stop waiting for its clock to reach the time of the backup, and returns whether it was waiting.
-    ///
-    /// The caller confirms that the clock is right, and that the one which has dated the backup was ahead. Fencing tokens
-    /// continue from the clock, so they may repeat those that were issued since the backup.
-    ///
-    /// # Errors
-    /// The system's error if the decision cannot be saved.
-    pub async fn trust_clock_after_restore(self) -> io::Result<bool> {
-        match &self.node.inner.restoration {
-            Some(restoration) => anywhere(restoration.trust_clock()).await,
-            None => Ok(false),
+    /// Returns the reason why the original may still be running, unless a member has admitted this node.
+    pub(crate) fn copy_warning(&self) -> Option<String> {
+        if self.progress.lock().record.was_admitted {
+            return None;
         }
-    }
-
-    /// Returns the reason why this node may be a copy of one that is running, if there is any. It must then not connect to
-    /// other systems, which would take it for the original.
-    pub fn copy_warning(self) -> Option<String> {
-        let inner = &self.node.inner;
-        if inner.config.load().node.isolated {
-            return Some("`node.isolated` is set".into());
-        }
-        if let Some(original) = inner.core.transport.as_quic().and_then(QuicTransport::stands_by_for) {
-            return Some(format!("another process with this node's key runs at {original}"));
-        }
-        let restoration = inner.restoration.as_ref().filter(|it| !it.progress.lock().record.was_admitted)?;
-        restoration.member_wait_reason().map(|wait| format!("{wait}; {ADVICE}"))
+        self.member_wait_reason().map(|wait| format!("{wait}; {ADVICE}"))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::record::*;
-    use super::*;
-
-    #[test]
-    fn node_resumes_once_it_has_seen_every_member_that_it_learns_of() {
-        let [anna, ben] = [1, 2].map(|n| NodeId::from_bytes([n; 32]));
-        let start = Instant::now();
-        let mut progress = Progress::default();
-        let mut observe = |members: &[_], secs| progress.observe(members, start + Duration::from_secs(secs));
-        assert!(!observe(&[], 60), "members may have joined after the backup");
-        assert!(!observe(&[(anna, true)], 61));
-        assert!(!observe(&[(anna, true), (ben, false)], 90));
-        assert!(observe(&[(anna, false), (ben, true)], 91));
-    }
-
-    #[test]
-    fn node_does_not_resume_while_its_clock_is_behind_the_members() {
-        let members = [(NodeId::from_bytes([1; 32]), true)];
-        let start = Instant::now();
-        let mut progress = Progress { clock_lag_secs: 3_600, ..Progress::default() };
-        assert!(!progress.observe(&members, start) && !progress.observe(&members, start + LEARNING_TIME));
-        progress.clock_lag_secs = 0;
-        assert!(progress.observe(&members, start + LEARNING_TIME));
-    }
-
-    #[tokio::test]
-    async fn admission_survives_a_restart_while_a_member_is_absent() {
-        let directory = tempfile::tempdir().unwrap();
-        RestoreRecord::default().write(directory.path()).unwrap();
-        let open = || Restoration::open(directory.path(), false).unwrap();
-        let members = [(NodeId::from_bytes([1; 32]), true), (NodeId::from_bytes([2; 32]), false)];
-        open().review(&members, 0).await.unwrap();
-        assert!(open().record().was_admitted && !open().has_resumed());
-    }
-
-    #[cfg(target_os = "linux")]
-    #[tokio::test]
-    async fn a_copied_node_waits_for_one_member() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = DataDir::open(directory.path()).unwrap();
-        let start = || Restoration::at_start(&data, false);
-        for file in [data.key_file(), data.sites_file()] {
-            std::fs::write(file, "").unwrap();
-        }
-        assert!(start().is_none() && start().is_none());
-        std::fs::write(data.path().join(STAMP_FILE), "1").unwrap();
-        start().unwrap().review(&[], 0).await.unwrap();
-        assert!(start().unwrap().member_wait_reason().is_some(), "all other members may have been stopped");
-        for is_alive in [false, true] {
-            let members = [(NodeId::from_bytes([1; 32]), is_alive), (NodeId::from_bytes([2; 32]), false)];
-            start().unwrap().review(&members, 0).await.unwrap();
-            assert_eq!(start().unwrap().member_wait_reason().is_none(), is_alive);
-        }
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn a_copy_waits_even_if_it_cannot_write_its_record() {
-        let directory = tempfile::tempdir().unwrap();
-        let data = DataDir::open(directory.path()).unwrap();
-        for file in [data.key_file(), data.sites_file(), data.path().join(STAMP_FILE)] {
-            std::fs::write(file, "1").unwrap();
-        }
-        std::fs::create_dir(data.path().join(FILE)).unwrap();
-        assert!(Restoration::at_start(&data, false).unwrap().member_wait_reason().is_some());
-        assert_eq!(recorded_generation(&data), Some(1), "the next start must notice the copy again");
-    }
-
-    #[test]
-    fn damaged_record_makes_the_node_wait() {
-        let directory = tempfile::tempdir().unwrap();
-        assert!(Restoration::open(directory.path(), false).is_none());
-        std::fs::write(directory.path().join(FILE), "{").unwrap();
-        assert!(Restoration::open(directory.path(), false).unwrap().member_wait_reason().is_some());
-    }
-
-    #[cfg(feature = "coordination")]
-    #[test]
-    fn groups_wait_for_a_clock_that_precedes_the_backup() {
-        let directory = tempfile::tempdir().unwrap();
-        let wait = |taken_ms| {
-            RestoreRecord { taken_ms, has_resumed: true, ..RestoreRecord::default() }
-                .write(directory.path())
-                .unwrap();
-            Restoration::open(directory.path(), false).unwrap().group_wait_reason()
-        };
-        assert_eq!(wait(1), None);
-        assert!(wait(u64::MAX).unwrap().contains("set the clock"));
-    }
-
-    #[tokio::test]
-    async fn an_operator_can_overrule_the_date_of_a_backup() {
-        let directory = tempfile::tempdir().unwrap();
-        RestoreRecord { taken_ms: u64::MAX, ..RestoreRecord::default() }.write(directory.path()).unwrap();
-        for was_waiting in [true, false] {
-            let restoration = Restoration::open(directory.path(), false).unwrap();
-            assert_eq!(restoration.trust_clock().await.unwrap(), was_waiting);
-            assert_eq!(restoration.clock_wait_reason(), None);
-        }
-    }
-}
+#[path = "restoration_test.rs"]
+mod tests;

@@ -1,48 +1,32 @@
-//! Finds the other members of the node's [`Scope`], and mirrors their directory records.
+//! Opens the node's [`Scope`], and recognizes its other members.
 //!
 //! A member is a node that claims the same scope, and whose certificate names the same scope as this node's, or none if
 //! this node's does not. It stays one while it is absent, so that its messages are stored, and while only one of the two
 //! has taken the new name of their site.
 
-mod gate;
+mod members;
 mod migration;
 mod saved;
 mod tag;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use macula_config::check;
 use macula_dht::MirroredDirectory;
-use macula_membership::{EventError, Member, Membership as _};
-use macula_proto::erase::boxed;
-use macula_proto::pacing::pause_after_scan;
-use macula_proto::{Contact, Frame, Gate, Liveness as _, NodeId};
-use macula_pubsub::Scope;
+use macula_membership::Member;
+use macula_proto::{Contact, Frame, Gate, NodeId};
+pub(crate) use macula_pubsub::NOT_IMPORTED;
+use macula_pubsub::{Scope, ScopeGate};
 use macula_transport::{AnyRx, AnyTx, Claims, Identity};
 use macula_trust::gossip::TrustStore;
 use macula_trust::policy::{certified_scope, is_renamed, site_names};
 use macula_trust::{NodeStatus, StatusSource};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::gate::NOT_IMPORTED;
-use self::gate::ScopeGate;
 use self::saved::ScopeFile;
 pub(crate) use self::tag::{SCOPE_TAG, ScopeTag};
 use crate::config::{Config, ConfigError, Origin};
 use crate::data_dir::DataDir;
 use crate::layers::reject_stream;
-use crate::node::core::Core;
-use crate::node::wiring::discovery::Discovery;
-
-/// How long a joining node waits for the records of the other members.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a new node waits for the certificate of another node in its scope. It may have expired.
-const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A node's part in its scope.
 pub(crate) struct ScopeMember {
@@ -66,7 +50,7 @@ pub(crate) struct ScopeMember {
 /// Returns `gate` with the boundary of the node's scope, if it has one.
 pub(crate) fn guarded(member: Option<&ScopeMember>, gate: &Arc<dyn Gate>) -> Arc<dyn Gate> {
     match member {
-        Some(member) => Arc::new(ScopeGate { scope: member.scope.clone(), inner: gate.clone() }),
+        Some(member) => Arc::new(ScopeGate::new(member.scope.clone(), gate.clone())),
         None => gate.clone(),
     }
 }
@@ -155,19 +139,6 @@ impl ScopeMember {
         })
     }
 
-    /// Updates the members after a join, and waits briefly for the records of the live ones.
-    pub(crate) async fn caught_up(&self, core: &Core) {
-        let peers: Vec<NodeId> = self.claimants(&core.membership.members()).map(|(it, _)| it.id()).collect();
-        let all = async {
-            for peer in peers.iter().filter(|peer| **peer != self.me) {
-                self.directory.caught_up(peer).await;
-                self.scope.meet(*peer);
-            }
-        };
-        let _ = timeout(CATCH_UP_TIMEOUT, all).await;
-        self.review(core);
-    }
-
     /// Waits for the records of the members that this node has met, including absent ones.
     pub(crate) async fn members_found(&self) {
         for peer in self.scope.members().iter().filter(|peer| **peer != self.me && self.scope.has_met(peer)) {
@@ -194,16 +165,6 @@ impl ScopeMember {
             && self.trust_store.site_names(id).iter().any(is_tagged)
     }
 
-    /// Waits for the certificates of the nodes whose subscriptions claim this scope, and updates the members.
-    pub(crate) async fn review_claimants(&self, core: &Core) {
-        let mut certificates = self.trust_store.subscribe();
-        let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
-        while core.durable.scope_claimants().iter().any(|id| self.has_fitting_certificate(id).is_none())
-            && matches!(timeout_at(deadline, certificates.changed()).await, Ok(Ok(())))
-        {}
-        self.review(core);
-    }
-
     /// Serves a stream that starts with `DHT_MIRROR`. It can arrive before the sender's tag.
     pub(crate) async fn on_stream(&self, from: NodeId, first: &Frame, tx: AnyTx, rx: AnyRx) {
         let claimed = str::from_utf8(first.payload()).ok().and_then(ScopeTag::parse);
@@ -214,104 +175,6 @@ impl ScopeMember {
         }
         self.scope.meet(from);
         self.directory.serve(from, tx, rx).await;
-    }
-
-    pub(crate) async fn run(self: Arc<Self>, discovery: Arc<Discovery>, stop: CancellationToken) {
-        let work = async {
-            tokio::join!(
-                self.follow_members(discovery.core()),
-                self.finish_migration(&discovery),
-                self.file.save_changes()
-            )
-        };
-        stop.run_until_cancelled(work).await;
-        self.file.save().await;
-    }
-
-    /// Keeps the members up to date, and follows the live ones. Never returns.
-    async fn follow_members(&self, core: &Core) {
-        let mut events = core.membership.subscribe();
-        let mut certificates = self.trust_store.subscribe();
-        let mut met = self.scope.watch_met();
-        let mut followed = BTreeMap::new();
-        loop {
-            while let Ok(Some(_)) | Err(EventError::Lagged(_)) = events.try_recv() {}
-            let live = self.review(core);
-            let claimants = self.claimants(&core.membership.members()).count();
-            // A node that shares its scope must follow each change of the others' certificates.
-            let is_alone = claimants <= 1 && self.scope.members().len() <= 1;
-            let pause =
-                if is_alone { pause_after_scan(core.membership.members_len()) } else { Duration::ZERO };
-            let resume_at = Instant::now() + pause;
-            followed.retain(|id, _| live.contains_key(id));
-            for (id, contact) in live {
-                followed.entry(id).or_insert_with(|| self.follow(core, contact));
-            }
-            self.file.save().await;
-            let mut is_stale = false;
-            while !is_stale || Instant::now() < resume_at {
-                tokio::select! {
-                    event = events.recv() => match event {
-                        Err(EventError::Closed) => return std::future::pending().await,
-                        Ok(event) if !self.is_claimed_by(event.member()) => {}
-                        _ => break,
-                    },
-                    _ = certificates.changed() => {}
-                    _ = met.changed() => break,
-                    () = sleep_until(resume_at), if is_stale => {}
-                }
-                is_stale = true;
-            }
-        }
-    }
-
-    fn follow(&self, core: &Core, peer: Contact) -> AbortOnDropHandle<()> {
-        let directory = self.directory.clone();
-        let transport = core.transport.clone();
-        let greeting = self.tag.clone().into();
-        let scope = self.scope.clone();
-        let id = peer.id;
-        AbortOnDropHandle::new(tokio::spawn(boxed(async move {
-            let meeting = async {
-                directory.caught_up(&id).await;
-                scope.meet(id);
-            };
-            tokio::join!(directory.follow(&transport, peer, greeting), meeting);
-        })))
-    }
-
-    /// Updates the members, and returns the other live ones.
-    fn review(&self, core: &Core) -> BTreeMap<NodeId, Contact> {
-        let all = core.membership.members();
-        let mut durable = self.file.members();
-        let mut live = BTreeMap::new();
-        for (member, tag) in self.claimants(&all).filter(|(member, _)| member.id() != self.me) {
-            let id = member.id();
-            if self.has_fitting_certificate(&id).unwrap_or_else(|| self.scope.has_member(&id)) {
-                self.scope.set_member(id, true);
-                if tag.is_durable {
-                    self.file.add_known_member(&id);
-                }
-                durable.extend((tag.is_durable && self.scope.has_met(&id)).then_some(id));
-                live.insert(id, Contact::clone(&member.contact));
-            }
-        }
-        let is_present =
-            |id: &NodeId| all.iter().any(|member| member.id() == *id && member.state.is_present());
-        // The subscriptions reveal a member that has been absent ever since this node joined.
-        let mut absent = core.durable.scope_claimants();
-        absent.retain(|id| !is_present(id) && self.has_fitting_certificate(id) == Some(true));
-        absent.iter().for_each(|id| self.scope.set_member(*id, true));
-        for id in self.scope.members().into_iter().filter(|id| *id != self.me && !live.contains_key(id)) {
-            let is_gone_for_good =
-                !durable.contains(&id) && !absent.contains(&id) && core.peer_view.is_gone(&id);
-            if is_present(&id) || is_gone_for_good || self.has_fitting_certificate(&id) == Some(false) {
-                self.scope.set_member(id, false);
-                durable.remove(&id);
-            }
-        }
-        self.file.set_members(&durable);
-        live
     }
 
     /// Returns `None` if the certificate has yet to arrive.

@@ -3,29 +3,25 @@
 //! The roster causes no traffic. Every node saves new names, and saves when it stops. Only servers also save that a
 //! node has come or gone, so a flapping site causes no writes at the other sites.
 
-pub(crate) mod roster;
-pub(crate) mod schedule;
-pub(crate) mod succession;
-
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula_diagnostics::sites::roster::{Occasion, Roster, Sighting, Unsaved};
+use macula_diagnostics::sites::schedule::Schedule;
 use macula_files::{JournaledFile, load_or_quarantine};
 use macula_membership::{EventError, MemberState, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Clock, NodeId, RateLimit, RateLimiter, Reachability, Timestamp, UnixMillis, report};
 use macula_transport::tasks::spawn_blocking;
 use macula_transport::{Arrival, BoardVerdict, Transport as _};
+use macula_trust::succession::{Change, ClonedBoard};
 use macula_trust::{CertificateManager, MeshError};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use self::roster::{Occasion, Roster, Sighting, Unsaved};
-use self::schedule::Schedule;
-use self::succession::{Change, ClonedBoard};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::core::Core;

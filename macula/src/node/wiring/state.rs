@@ -2,7 +2,6 @@
 
 mod members;
 mod role;
-mod selection;
 mod view;
 
 use std::sync::{Arc, LazyLock};
@@ -16,8 +15,9 @@ use macula_transport::{PeerEvent, TokioClock, Transport as _};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::node::clock::DatedClock;
-use crate::node::core::{Core, PeerView, StateFrames};
+use crate::node::core::{Core, PeerView};
 use crate::node::options::StartOptions;
+use crate::node::router::StateFrames;
 use crate::node::wiring::scope;
 
 pub(crate) use self::role::ReplicaRole;

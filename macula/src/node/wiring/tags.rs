@@ -1,7 +1,8 @@
 //! Publishes the node's tags, including the reserved ones that carry its name, network, release and policy.
 
 use macula_config::check;
-use macula_membership::names::NAME_TAG;
+pub(crate) use macula_membership::names::version_of;
+use macula_membership::names::{NAME_TAG, VERSION_TAG};
 use macula_membership::{Membership, SEGMENT_TAG, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags, tiers_tag};
 use macula_proto::NETWORK_TAG;
 use macula_proto::sort::CollectTree as _;
@@ -21,9 +22,6 @@ const UNNAMED_SERVER: &str = "server";
 
 /// The reserved tag that carries the digest of the node's policy, if it has one.
 const POLICY_TAG: &str = "@policy";
-
-/// The reserved tag that carries the node's release, for members that have no connection to it.
-const VERSION_TAG: &str = "@ver";
 
 /// The reserved tag with which a node behind a NAT says that it could be a replica of shared state.
 pub(crate) const STANDBY_TAG: &str = "@standby";
@@ -152,12 +150,6 @@ pub(crate) fn policy_tag(digest: [u8; 8]) -> String {
 /// Returns the policy digest in a member's raw tags.
 pub(crate) fn policy_of(tags: &Tags) -> Option<&str> {
     tags.get(POLICY_TAG).map(String::as_str)
-}
-
-/// Returns the release in a member's raw tags, if it is fit to be shown.
-pub(crate) fn version_of(tags: &Tags) -> Option<&str> {
-    let is_valid = |text: &&str| text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_graphic());
-    tags.get(VERSION_TAG).map(String::as_str).filter(is_valid)
 }
 
 /// Returns whether a release is older than 0.5.0.

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use macula_membership::Member;
+use macula_platform::state::volunteers::{Candidate, Status, Uplink};
 use macula_proto::Reachability;
 
-use super::selection::{Candidate, Status, Uplink};
 use super::{offered_durability, replica_durability};
 use crate::node::wiring::tags::STANDBY_TAG;
 

@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use macula_membership::Member;
 use macula_platform::ReplicaNode;
+use macula_platform::state::volunteers::{CHANGE_DELAY, Candidate, Uplink};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Access, Action, Gate, NodeId, Realm};
 use tokio::time::Instant;
 
 use super::members::{candidate, is_behind_nat, is_public, is_undecided, site_of, spare};
-use super::selection::{CHANGE_DELAY, Candidate, Uplink};
 use super::{realm_hash, replica_durability};
 
 /// The knowledge of one realm's members that the member list does not hold.

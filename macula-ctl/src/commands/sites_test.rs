@@ -1,0 +1,53 @@
+use serde_json::{Value, json};
+
+use super::*;
+
+fn site(fields: Value) -> Site {
+    let mut site = json!({
+        "id": "abcdefghijklmn", "is_self": false, "state": "alive", "last_seen_is_approximate": false,
+        "backlog": {"messages": 7, "bytes": 70}, "failed_checks": [], "failing_plugins": [],
+    });
+    site.as_object_mut().unwrap().extend(serde_json::from_value::<BTreeMap<_, _>>(fields).unwrap());
+    serde_json::from_value(site).unwrap()
+}
+
+#[test]
+fn old_knowledge_is_shown_with_its_age() {
+    let three_days_ago = (seconds_since(0) - 3 * 86_400) * 1_000;
+    let missing = site(json!({
+        "state": "missing", "last_seen_ms": three_days_ago, "last_seen_is_approximate": true,
+        "health": "degraded", "failed_checks": ["disk"], "reported_ms": three_days_ago,
+    }));
+    assert_eq!(last_seen(&missing), "within 3d 0h");
+    assert_eq!(health(&missing).unwrap(), "degraded: disk (3d 0h ago)");
+    assert_eq!(last_seen(&site(json!({"state": "missing"}))), "unknown");
+}
+
+#[test]
+fn the_server_is_not_counted_as_a_site() {
+    let sites = [site(json!({"is_server": true})), site(json!({"scope": "van", "name": "garage"}))];
+    assert_eq!(notes(&sites), ["1 site: 1 alive; 1 server"]);
+    assert_eq!(notes(&sites[..1]), ["0 sites; 1 server"]);
+    assert_eq!(sites[1].cells()[0].1, "van (garage)");
+}
+
+#[test]
+fn a_scope_names_its_host_and_is_never_matched_by_another_sites_name() {
+    let sites = [("a", "van", "SHOP"), ("b", "shop", "till"), ("c", "kiosk", "shop2")]
+        .map(|(id, scope, name)| site(json!({"id": id, "scope": scope, "name": name})));
+    let hosts = sites.each_ref().map(|site| export::host_names(site, &sites).join(" "));
+    assert_eq!(hosts, ["van.macula", "shop.macula till.macula", "kiosk.macula shop2.macula"]);
+    for (name, expected) in [("shop*", "b"), ("van", "a"), ("till", "b")] {
+        let filter = SiteFilter { names: vec![name.into()], ..SiteFilter::default() };
+        assert_eq!(Vec::from_iter(filter.targets(&sites).unwrap().iter().map(|it| &*it.id)), [expected]);
+    }
+}
+
+#[test]
+fn notes_stay_short_for_a_thousand_sites() {
+    let mut sites = vec![site(json!({"error": "it did not answer"})); 999];
+    sites.push(site(json!({"state": "left"})));
+    let notes = notes(&sites);
+    assert_eq!((notes.len(), &*notes[0]), (2, "1000 sites: 999 alive, 1 left"));
+    assert!(notes[1].ends_with("abcdefghij and 994 more: it did not answer"), "{notes:?}");
+}

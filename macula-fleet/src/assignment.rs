@@ -1,0 +1,314 @@
+//! Puts a site's part of the fleet file into force, as saved configuration values and lines of the users file.
+//!
+//! The change is an ordinary remote one, with its consent and its trial. `assignment.json` records which keys and users
+//! came from the file, so that they go when it no longer has them, and so that failed settings are not tried again.
+
+use std::collections::BTreeMap;
+
+use macula::Node;
+use macula::config::fleet::{KEEP_LISTENERS_KEY, is_listener, is_site_only};
+use macula::config::{ConfigEdit, Origin};
+use macula::data_dir::upgrade;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
+
+const FILE: &str = "assignment.json";
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    /// The id of the node that has written the record.
+    node: String,
+    version: u64,
+    /// The digest of the last assignment that was carried out to its end.
+    digest: String,
+    /// `None` while the settings are being changed.
+    attempt: Option<u64>,
+    /// The attempt for which they are being changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    begun_attempt: Option<u64>,
+    settings: BTreeMap<String, String>,
+    /// The keys that the file no longer has, and that had a saved value.
+    removed_keys: Vec<String>,
+    users: Vec<String>,
+    /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
+    #[serde(default)]
+    is_incomplete: bool,
+    /// The reason why the settings could not be changed.
+    refusal: Option<String>,
+}
+
+/// A site's part of the fleet file.
+#[derive(Debug)]
+pub struct SiteSettings {
+    /// Locked while the record is read or changed.
+    record_lock: Mutex<()>,
+}
+
+impl SiteSettings {
+    /// Completes the record of a change that a power cut has interrupted. Blocks on disk I/O.
+    pub fn open(node: &Node) -> Self {
+        resume(node);
+        Self { record_lock: Mutex::default() }
+    }
+
+    /// Compares the site with its last assignment.
+    ///
+    /// # Errors
+    /// [`FleetError::Conflict`] if the record cannot be saved.
+    pub async fn status(&self, node: &Node) -> Result<AssignmentStatus, FleetError> {
+        let _record = self.record_lock.lock().await;
+        Record::load(node).report(node)
+    }
+
+    /// Puts an assignment into force. `edit_config` must change the node's configuration, or return the reason why it cannot.
+    ///
+    /// # Errors
+    /// [`FleetError::Conflict`] if the site has a newer assignment, or cannot save this one.
+    pub async fn apply<F: Future<Output = Result<(), String>>>(
+        &self,
+        node: &Node,
+        assignment: &Assignment,
+        edit_config: impl FnOnce(ConfigEdit) -> F,
+    ) -> Result<AssignmentStatus, FleetError> {
+        let _record = self.record_lock.lock().await;
+        let mut record = Record::load(node);
+        if assignment.version < record.version {
+            return Err(FleetError::Conflict("it has a newer version of the file than this server".into()));
+        }
+        // Release 0.3.0 would lock out a user with two hashes. The server repeats a refused assignment.
+        if assignment.users.values().any(|hashes| hashes.contains(' '))
+            && node.operator().data_dir().is_some_and(upgrade::is_held)
+        {
+            let problem = "a second password has to wait until its upgrade is confirmed";
+            return Err(FleetError::Conflict(problem.into()));
+        }
+        let has_new_settings =
+            record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
+        let users = record.begin(node, assignment, has_new_settings);
+        files::save(node, FILE, &record)?;
+
+        // A withdrawn password must go even if the settings fail.
+        if let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) {
+            gateway.set_user_hashes(&users).map_err(|error| FleetError::Conflict(error.to_string()))?;
+        }
+        record.users.retain(|user| assignment.users.contains_key(user));
+        if has_new_settings {
+            record.refusal = record.change_settings(node, edit_config).await.err();
+        }
+        record.attempt = Some(assignment.attempt);
+        record.begun_attempt = None;
+        record.digest = assignment.digest();
+        files::save(node, FILE, &record)?;
+        record.report(node)
+    }
+}
+
+/// Records an attempt that a power cut has interrupted after it had saved its settings. Once they are rolled back, nothing shows
+/// that they were tried.
+fn resume(node: &Node) {
+    if node.operator().config_on_trial().is_empty() {
+        return;
+    }
+    let mut record = Record::load(node);
+    if record.attempt.is_none()
+        && record.begun_attempt.is_some()
+        && record.missing_changes(node).keys().next().is_none()
+    {
+        record.attempt = record.begun_attempt.take();
+        record.refusal = None;
+        if let Err(error) = files::save(node, FILE, &record) {
+            tracing::warn!("{error}");
+        }
+    }
+}
+
+impl Record {
+    /// Reads the record. A card that was reset has kept only its users.
+    fn load(node: &Node) -> Self {
+        let id = node.node_id().to_string();
+        match files::load::<Self>(node, FILE) {
+            Some(record) if record.node == id => record,
+            Some(Self { users, is_incomplete, .. }) => {
+                Self { node: id, users, is_incomplete, ..Self::default() }
+            }
+            // With version 0, the site would count as new, and would not wait for its stage.
+            None => Self { node: id, version: 1, is_incomplete: true, ..Self::default() },
+        }
+    }
+
+    /// Describes a user of the file that the gateway lacks.
+    fn missing_user(&self, node: &Node) -> Option<String> {
+        let present = node.operator().gateway()?.users().ok()?;
+        let user = self.users.iter().find(|user| !present.contains(user))?;
+        Some(format!("the user `{user}` was removed at the site"))
+    }
+
+    /// Describes the users and saved values that may be left over from a damaged record.
+    fn leftovers(&self, node: &Node) -> Option<String> {
+        if !self.is_incomplete {
+            return None;
+        }
+        let operator = node.operator();
+        let users = match operator.gateway().map_or(Ok(Vec::new()), |gateway| gateway.users()) {
+            Ok(users) => users,
+            Err(error) => return Some(error.to_string()),
+        };
+        let mut names = Vec::new();
+        for user in users.iter().filter(|user| !self.users.contains(user)) {
+            names.push(format!("user `{user}`"));
+        }
+        for entry in operator.config_entries() {
+            let key = entry.key.name;
+            // A value that is no longer saved may stay in force until a restart.
+            let has_value = entry.origin == Origin::Saved || is_saved(node, key);
+            if has_value && !is_site_only(key) && !self.settings.contains_key(key) {
+                names.push(format!("key `{key}`"));
+            }
+        }
+        let advice = "add these to the file, or remove them at the site and restart it";
+        (!names.is_empty()).then(|| format!("its {FILE} was damaged; {advice}: {}", names.join(", ")))
+    }
+
+    /// Adds an assignment to the keys and users that the site may have. Returns the changes to the users file.
+    fn begin(
+        &mut self,
+        node: &Node,
+        assignment: &Assignment,
+        has_new_settings: bool,
+    ) -> Vec<(String, String)> {
+        self.version = assignment.version;
+        self.digest.clear();
+        if has_new_settings {
+            self.attempt = None;
+            self.begun_attempt = Some(assignment.attempt);
+            self.removed_keys
+                .extend(std::mem::replace(&mut self.settings, assignment.settings.clone()).into_keys());
+            self.removed_keys.retain(|key| !assignment.settings.contains_key(key) && is_saved(node, key));
+        }
+        self.users.retain(|user| !assignment.users.contains_key(user));
+        self.users.extend(assignment.users.keys().cloned());
+        self.users
+            .iter()
+            .map(|user| (user.clone(), assignment.users.get(user).cloned().unwrap_or_default()))
+            .collect()
+    }
+
+    async fn change_settings<F: Future<Output = Result<(), String>>>(
+        &self,
+        node: &Node,
+        edit_config: impl FnOnce(ConfigEdit) -> F,
+    ) -> Result<(), String> {
+        // Even an empty change clears the warning about an earlier rollback.
+        edit_config(self.missing_changes(node)).await?;
+        match self.needs_restart(node) {
+            true => node.operator().restart().map_err(|why| format!("it cannot restart: {why}")),
+            false => Ok(()),
+        }
+    }
+
+    fn missing_changes(&self, node: &Node) -> ConfigEdit {
+        let differs = |(key, text): &(&String, &String)| {
+            !node
+                .operator()
+                .get_config_at_next_start(key)
+                .is_ok_and(|entry| entry.value.to_string() == **text)
+        };
+        let keeps_listeners = self.keeps_listeners(node);
+        let (ignored, wanted): (Vec<_>, Vec<_>) =
+            self.settings.iter().partition(|(key, _)| keeps_listeners && is_listener(key));
+        let removed = self.removed_keys.iter().chain(ignored.into_iter().map(|(key, _)| key));
+        let removals = ConfigEdit::unset(removed.filter(|key| is_saved(node, key)));
+        ConfigEdit::save(wanted.into_iter().filter(differs)).and(removals)
+    }
+
+    /// Returns the value that `fleet.keep_listeners` has once these settings are in force.
+    fn keeps_listeners(&self, node: &Node) -> bool {
+        if let Some(value) = self.settings.get(KEEP_LISTENERS_KEY) {
+            return value == "true";
+        }
+        // The file's value was saved because it differed from the site's own.
+        let reverts = self.removed_keys.iter().any(|key| key == KEEP_LISTENERS_KEY)
+            && is_saved(node, KEEP_LISTENERS_KEY);
+        node.operator().config().fleet.keep_listeners != reverts
+    }
+
+    fn needs_restart(&self, node: &Node) -> bool {
+        let operator = node.operator();
+        self.settings.keys().chain(&self.removed_keys).any(|key| {
+            let next = operator.get_config_at_next_start(key);
+            next.is_ok_and(|next| !next.runtime && operator.config().get(key) != Ok(next.value))
+        })
+    }
+
+    /// Returns the status, and marks the record as complete once the site is current.
+    fn report(mut self, node: &Node) -> Result<AssignmentStatus, FleetError> {
+        let status = self.status(node);
+        // Any other state may have leftovers, or a trial whose rollback would restore them.
+        if self.is_incomplete && status.state == SettingsState::Current {
+            self.is_incomplete = false;
+            files::save(node, FILE, &self)?;
+        }
+        Ok(status)
+    }
+
+    fn status(&self, node: &Node) -> AssignmentStatus {
+        let operator = node.operator();
+        // Read before the values, since a rollback ends the trial.
+        let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
+        let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
+            (None, _) if !is_pending => match self.missing_user(node).or_else(|| self.leftovers(node)) {
+                Some(problem) => (SettingsState::Refused, Some(problem)),
+                None => (SettingsState::Current, None),
+            },
+            (_, Some(refusal)) => (SettingsState::Refused, Some(refusal.clone())),
+            (None, None) => (SettingsState::Pending, None),
+            (Some(key), None) => match operator.config_rollback() {
+                Some(rollback) => (SettingsState::RolledBack, Some(rollback)),
+                None => (SettingsState::Refused, Some(format!("`{key}` was changed at the site"))),
+            },
+        };
+        AssignmentStatus {
+            version: self.version,
+            digest: self.digest.clone(),
+            state,
+            problem,
+            has_retained_values: operator.has_scope_values(),
+        }
+    }
+}
+
+fn is_saved(node: &Node, key: &str) -> bool {
+    node.operator().get_config_at_next_start(key).is_ok_and(|entry| entry.origin == Origin::Saved)
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::NodeId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_interrupted_attempt_counts_only_if_its_settings_were_saved() {
+        for (saved, expected) in [("other/1", Some(3)), ("earlier/1", None)] {
+            let directory = tempfile::tempdir().unwrap();
+            let builder = || {
+                Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).set("admin.remote", "change")
+            };
+            let node = builder().start().await.unwrap();
+            let settings = [("quic.alpn".to_owned(), r#"["other/1"]"#.to_owned())].into();
+            let assignment = Assignment { version: 1, attempt: 3, settings, users: BTreeMap::new() };
+            let mut record = Record::load(&node);
+            record.begin(&node, &assignment, true);
+            assert!(files::save(&node, FILE, &record).is_ok());
+            let edit = ConfigEdit::save([("quic.alpn", saved)]).requested_by(NodeId::from_bytes([1; 32]));
+            node.operator().edit_config(&edit).unwrap();
+            node.shutdown().await;
+
+            let node = builder().start().await.unwrap();
+            resume(&node);
+            assert_eq!(Record::load(&node).attempt, expected, "{saved}");
+        }
+    }
+}
