@@ -1,12 +1,13 @@
 //! Checks one consumer for leaked, lost, duplicated and reordered messages.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use super::{Findings, Violation, repeats};
 use crate::deployment::history::{
-    ClientRecord, Condition, Delivery, Ending, History, LIFETIME, Message, MessageIndex, ReportedLoss, Role,
-    Topic,
+    ClientRecord, Condition, Delivery, Ending, History, HostIndex, LIFETIME, Message, MessageIndex,
+    ReportedLoss, Role, Topic,
 };
 
 /// Time in which a client's packet takes effect, and a durable subscription's acknowledgement reaches the disk.
@@ -14,6 +15,9 @@ const PROCESSING_TIME: Duration = Duration::from_millis(1_500);
 
 /// Time for which a gateway may keep a delivered message on its disk.
 const SESSION_REPEAT_PERIOD: Duration = Duration::from_secs(35);
+
+/// Time in which an outbox writes the positions of the messages that were acknowledged promptly.
+const OUTBOX_SYNC_PERIOD: Duration = Duration::from_secs(35);
 
 enum Absence {
     Excused(&'static str),
@@ -144,7 +148,7 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
             }
             Condition::Restored(backup) if backup <= arrived && published <= loss.period.start => {
                 let compared = history.transferred(origin, client.host, loss.period.end);
-                if history.had(origin, backup..compared, |it| it.is_down() && it != Condition::Stopped) {
+                if has_forgotten(history, origin, backup..compared, arrived) {
                     return Absence::Excused(
                         "a restore that no publisher could count (docs/reference/failures.md#restored-nodes)",
                     );
@@ -157,6 +161,24 @@ fn absence(history: &History, client: &ClientRecord, message: &Message, acknowle
         }
     }
     absence
+}
+
+/// Returns whether a publisher may have forgotten, within `period`, a message that had `arrived` at its destination. A crash
+/// loses only the positions that the outbox has yet to write.
+fn has_forgotten(
+    history: &History,
+    publisher: HostIndex,
+    period: Range<Duration>,
+    arrived: Duration,
+) -> bool {
+    history.during(publisher, period).any(|it| match it.condition {
+        Condition::Stopped => false,
+        Condition::Crashed => {
+            it.period.start <= arrived.saturating_add(OUTBOX_SYNC_PERIOD)
+                || history.had(publisher, arrived..it.period.start, |it| it == Condition::FullDisk)
+        }
+        condition => condition.is_down(),
+    })
 }
 
 /// The server's consumers are older than all sites, so even a new board has to serve them.
@@ -220,8 +242,10 @@ fn repetition_excuse(
             "a replica that was out of reach until the disk was lost (docs/reference/failures.md#lost-disks)",
         );
     }
-    let is_new_disk = history.had(client.host, message.sent[0]..delivery.at, Condition::loses_disk);
-    if is_new_disk && client.role.uses_mqtt() && Topic::RETAINED.contains(&message.topic) {
+    if client.role.uses_mqtt()
+        && Topic::RETAINED.contains(&message.topic)
+        && is_fetched_anew(history, client, delivery)
+    {
         return Some(
             "a value that a new disk has fetched (docs/reference/failures.md#retained-values-after-an-outage)",
         );
@@ -249,6 +273,16 @@ fn repetition_excuse(
     }
     (message.is_will && is_will_stored(history, message))
         .then_some("a stored will (docs/reference/failures.md#wills)")
+}
+
+/// Returns whether a delivery can be the one that a new disk causes. The queue may deliver the message once more.
+fn is_fetched_anew(history: &History, client: &ClientRecord, delivery: &Delivery) -> bool {
+    let sent = history.messages[delivery.message].sent[0];
+    let new_disks = history.during(client.host, sent..delivery.at).filter(|it| it.condition.loses_disk());
+    new_disks.map(|it| it.period.start).max().is_some_and(|since| {
+        let earlier = client.deliveries.iter().take_while(|it| !std::ptr::eq(*it, delivery));
+        earlier.filter(|it| it.message == delivery.message && !it.is_replay && it.at >= since).count() <= 1
+    })
 }
 
 /// Returns whether a client has subscribed after getting a message at `previous`, but before the store had its value.
