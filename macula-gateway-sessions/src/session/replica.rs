@@ -62,21 +62,20 @@ impl Replica {
     }
 
     /// Notes the key of the oldest queued message, and returns whether it is time to report that it has not left.
-    fn is_stuck_on(&mut self, oldest: Option<u64>) -> bool {
-        let Self { oldest: known, stuck_reports, .. } = self;
-        match known {
-            Some((known, since)) if Some(*known) == oldest => {
-                let delay = STUCK_AFTER.nth(*stuck_reports);
-                let is_stuck = since.take_if(|since| since.elapsed() > delay).is_some();
-                *stuck_reports = stuck_reports.saturating_add(is_stuck.into());
-                is_stuck
-            }
-            known => {
-                *stuck_reports = 0;
-                *known = oldest.map(|oldest| (oldest, Some(Instant::now())));
-                false
-            }
+    ///
+    /// The first report is not delayed if the client has completed a later message. The oldest one then probably predates its
+    /// subscription, and would arrive out of order if the owner failed.
+    fn is_stuck_on(&mut self, oldest: Option<u64>, is_overtaken: bool) -> bool {
+        if self.oldest.map(|(known, _)| known) != oldest {
+            self.stuck_reports = 0;
+            self.oldest = oldest.map(|oldest| (oldest, Some(Instant::now())));
         }
+        let Some((_, since)) = &mut self.oldest else { return false };
+        let is_urgent = is_overtaken && self.stuck_reports == 0;
+        let delay = STUCK_AFTER.nth(self.stuck_reports);
+        let is_stuck = since.take_if(|since| is_urgent || since.elapsed() > delay).is_some();
+        self.stuck_reports = self.stuck_reports.saturating_add(is_stuck.into());
+        is_stuck
     }
 }
 
@@ -90,16 +89,27 @@ mod tests {
     async fn a_stuck_message_is_reported_again_only_after_progress_and_twice_the_time() {
         let step = STUCK_AFTER.min + Duration::from_secs(1);
         let mut replica = Replica::default();
-        assert!(!replica.is_stuck_on(Some(7)));
+        assert!(!replica.is_stuck_on(Some(7), false));
         advance(step).await;
-        assert!(replica.is_stuck_on(Some(7)));
+        assert!(replica.is_stuck_on(Some(7), false));
         advance(10 * step).await;
-        assert!(!replica.is_stuck_on(Some(7)));
+        assert!(!replica.is_stuck_on(Some(7), false));
 
         replica.watch_oldest();
         advance(step).await;
-        assert!(!replica.is_stuck_on(Some(7)));
+        assert!(!replica.is_stuck_on(Some(7), false));
         advance(step).await;
-        assert!(replica.is_stuck_on(Some(7)));
+        assert!(replica.is_stuck_on(Some(7), false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_overtaken_message_is_reported_at_once_but_not_again() {
+        let mut replica = Replica::default();
+        assert!(!replica.is_stuck_on(Some(7), false));
+        assert!(replica.is_stuck_on(Some(7), true));
+
+        replica.watch_oldest();
+        advance(STUCK_AFTER.min).await;
+        assert!(!replica.is_stuck_on(Some(7), true));
     }
 }

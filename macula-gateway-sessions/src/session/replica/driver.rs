@@ -272,7 +272,11 @@ impl SessionState {
         if !self.ownership.is_complete_replica() || self.replica().synchronization.is_some() {
             return false;
         }
-        let oldest = self.queue.to_confirm().next().map(|(delivery, _)| delivery.message.key());
-        self.replica().is_stuck_on(oldest)
+        let oldest = self.queue.to_confirm().next().map(|(delivery, _)| &delivery.message);
+        let is_overtaken = oldest
+            .zip(self.queue.backlog())
+            .is_some_and(|(it, backlog)| backlog.is_overtaken(it, backlog.completed()));
+        let oldest = oldest.map(|message| message.key());
+        self.replica().is_stuck_on(oldest, is_overtaken)
     }
 }
