@@ -10,7 +10,9 @@
 //! # Ok::<(), macula_config::ConfigErrors>(())
 //! ```
 
-use std::collections::BTreeMap;
+mod warnings;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use std::sync::Arc;
 use macula_membership::names::check_name;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
+use toml_parser::Source;
+use toml_parser::lexer::TokenKind;
 
 use crate::schema::key::raw;
 pub use crate::source::versioned::portable_line;
@@ -54,6 +58,8 @@ const HASH_PREFIXES: [&str; 3] = ["$6$", "$7$", "$argon2id$"];
 pub struct FleetFile {
     /// In order of increasing precedence.
     sections: Vec<Section>,
+    /// The positions of the sections that list each name, with any final `*`.
+    by_name: BTreeMap<String, Vec<usize>>,
 }
 
 macula_proto::opaque_debug!(FleetFile);
@@ -92,7 +98,8 @@ struct Section {
     sites: Vec<String>,
     /// Whether it is a `[site.NAME]`.
     is_single: bool,
-    settings: Vec<Entry>,
+    /// Each entry with its value as it was written.
+    settings: Vec<(Entry, Raw)>,
     users: Vec<UserEntry>,
 }
 
@@ -122,6 +129,15 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     read_text(path).map_err(|cause| ConfigError::Unreadable { path: path.into(), cause })
 }
 
+/// Removes the comments from a valid file, because they may contain passwords.
+pub fn without_comments(text: &str) -> String {
+    let mut kept = String::new();
+    for token in Source::new(text).lex().filter(|token| token.kind() != TokenKind::Comment) {
+        kept += &text[token.span().start()..token.span().end()];
+    }
+    kept
+}
+
 impl FleetFile {
     /// Parses and validates `text`. `path` names it in errors.
     ///
@@ -141,10 +157,18 @@ impl FleetFile {
             ConfigErrors(vec![ConfigError::Syntax { origin, cause: error.message().into() }])
         })?;
         let sections = parser.sections(document.get_ref());
-        if parser.errors.is_empty() { Ok(Self { sections }) } else { Err(ConfigErrors(parser.errors)) }
+        if !parser.errors.is_empty() {
+            return Err(ConfigErrors(parser.errors));
+        }
+        let mut by_name = BTreeMap::<String, Vec<usize>>::new();
+        for (at, section) in sections.iter().enumerate() {
+            section.sites.iter().for_each(|name| by_name.entry(name.clone()).or_default().push(at));
+        }
+        Ok(Self { sections, by_name })
     }
 
-    /// Validates the `text` that is to replace this file, and returns it with a hash in the place of each password.
+    /// Validates the `text` that is to replace this file, and returns it with a hash in the place of each password,
+    /// and [without its comments](without_comments).
     ///
     /// # Errors
     /// As for [`parse`](Self::parse), or if `hash` fails, or if the text has no section, since that would remove every user.
@@ -165,15 +189,18 @@ impl FleetFile {
                 "the file has no section; to remove all settings and users, write `[all]`".into(),
             ));
         }
-        let known = self.users();
-        let mut hashed = text.to_owned();
-        for user in written.users().into_iter().rev() {
-            let known = known.iter().find(|it| it.section == user.section && it.name == user.name);
-            let hashes = hash(user, known.map_or(&[], |it| &it.passwords))
-                .map_err(|fault| fault_at(user.span.start, fault))?;
-            hashed.replace_range(user.span.clone(), &Value::List(hashes).to_string());
+        let mut known = BTreeMap::new();
+        known.extend(self.users().into_iter().map(|user| ((&user.section, &user.name), &*user.passwords)));
+        let mut hashed = String::new();
+        let mut copied = 0;
+        for user in written.users() {
+            let known = known.get(&(&user.section, &user.name)).copied().unwrap_or_default();
+            let hashes = hash(user, known).map_err(|fault| fault_at(user.span.start, fault))?;
+            hashed += &text[copied..user.span.start];
+            hashed += &Value::List(hashes).to_string();
+            copied = user.span.end;
         }
-        Ok(hashed)
+        Ok(without_comments(&(hashed + &text[copied..])))
     }
 
     /// Returns the values of a site. For the empty name, these are the values of `[all]`.
@@ -185,14 +212,9 @@ impl FleetFile {
     ///
     /// The sections for any of them apply. A `[site.NAME]` overrides those with earlier names.
     pub fn values_for_names(&self, names: &[String]) -> SiteValues {
-        let mut sections: Vec<&Section> = self.sections.iter().filter(|it| !it.is_single).collect();
-        sections.retain(|section| names.iter().any(|name| section.selects(name)));
-        for name in names.iter().rev() {
-            sections.extend(self.sections.iter().filter(|it| it.is_single && it.selects(name)));
-        }
         let mut values = SiteValues::default();
-        for section in sections {
-            for Entry { key, value, .. } in &section.settings {
+        for section in self.sections_for(names) {
+            for (Entry { key, value, .. }, _) in &section.settings {
                 values.settings.insert(key.name.into(), value.to_string());
             }
             for user in &section.users {
@@ -205,6 +227,22 @@ impl FleetFile {
         values
     }
 
+    /// Returns the sections for a site with these `names`, in order of increasing precedence.
+    fn sections_for(&self, names: &[String]) -> impl Iterator<Item = &Section> {
+        let mut groups = BTreeSet::new();
+        let mut singles = Vec::new();
+        for name in names.iter().rev().map(|name| name.to_ascii_lowercase()) {
+            let beginnings = (0..=name.len()).filter_map(|end| Some(format!("{}*", name.get(..end)?)));
+            for at in beginnings.chain([name.clone()]).filter_map(|it| self.by_name.get(&it)).flatten() {
+                match self.sections[*at].is_single {
+                    true => singles.push(*at),
+                    false => _ = groups.insert(*at),
+                }
+            }
+        }
+        groups.into_iter().chain(singles).map(|at| &self.sections[at])
+    }
+
     /// Returns the names of sites that the file mentions, in lower case. A final `*` stands for any ending.
     pub fn site_names(&self) -> Vec<&str> {
         self.sections.iter().flat_map(|section| &section.sites).map(String::as_str).collect()
@@ -215,15 +253,6 @@ impl FleetFile {
         let mut users: Vec<_> = self.sections.iter().flat_map(|section| &section.users).collect();
         macula_proto::sort::by_key(&mut users, |user| user.span.start);
         users
-    }
-}
-
-impl Section {
-    fn selects(&self, site: &str) -> bool {
-        let site = site.to_ascii_lowercase();
-        self.sites
-            .iter()
-            .any(|name| name.strip_suffix('*').map_or(*name == site, |start| site.starts_with(start)))
     }
 }
 
@@ -323,7 +352,7 @@ impl Parser {
         passwords.unwrap_or_default()
     }
 
-    fn setting(&mut self, key: &str, item: &Item<'_>) -> Option<Entry> {
+    fn setting(&mut self, key: &str, item: &Item<'_>) -> Option<(Entry, Raw)> {
         let origin = self.origin(item);
         let written = raw(item.get_ref());
         match self.defaults.parse(key, &written, origin.clone()) {
@@ -338,7 +367,7 @@ impl Parser {
                 (Kind::Path, Value::Text(_), Raw::Text(path)) if !path.starts_with('/') => {
                     self.fault(item, &format!("`{key}` names a file at the site, and must begin with `/`"));
                 }
-                _ => return Some(entry),
+                _ => return Some((entry, written)),
             },
         }
         None
@@ -391,6 +420,18 @@ mod tests {
         let values = FleetFile::parse("f", text).unwrap().values_for_names(&["bus".into(), "van-1".into()]);
         assert_eq!(values.settings["routing.k"], "4");
         assert_eq!(values.users.keys().collect::<Vec<_>>(), ["a", "b"]);
+    }
+
+    #[test]
+    fn a_prepared_file_has_no_password_even_in_a_comment() {
+        let text = "# was: secret\n[all] # secret\nscope.export = ['a/#']\nusers.a = 'secret' # secret\n\
+                    # users.b = 'secret'\r\nusers.c = ['secret', # secret\n'se#cret']\n";
+        let hash = |user: &UserEntry, _: &[String]| Ok(vec![format!("$7${}", user.name)]);
+        let prepared = FleetFile::default().prepare_successor("f", text, &hash).unwrap();
+        assert!(!prepared.contains("cret"), "{prepared}");
+        let values = FleetFile::parse("f", &prepared).unwrap().values_for("van");
+        assert_eq!(values.settings["scope.export"], r#"["a/#"]"#);
+        assert_eq!(values.users.values().collect::<Vec<_>>(), ["$7$a", "$7$c"]);
     }
 
     #[test]

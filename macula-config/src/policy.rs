@@ -127,6 +127,18 @@ impl Policy {
         self.inner.allows(who, roles, realm, right, name)
     }
 
+    /// Like [`allows`](Self::allows), but one of the names that `pattern` matches is enough.
+    pub fn allows_part(
+        &self,
+        who: &Principal,
+        roles: &[String],
+        realm: &Realm,
+        right: Right,
+        pattern: &str,
+    ) -> bool {
+        self.inner.allows_part(who, roles, realm, right, pattern)
+    }
+
     /// Decides a request and reports the rules responsible. `roles` is as for [`allows`](Self::allows).
     pub fn explain(
         &self,

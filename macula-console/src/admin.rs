@@ -90,7 +90,7 @@ impl Admin {
             following
                 .http_server
                 .watch_config(&|| guarded_router(&following), &following.node, followed)
-                .await
+                .await;
         }));
         tokio::spawn(boxed(shared.rollout.clone().run()));
         let connections = TaskTracker::new();

@@ -76,6 +76,7 @@ pub(crate) async fn preview(
     let operator = request.node.operator();
     let mut warnings = operator.policy_warnings(&policy, plugins.as_deref().unwrap_or_default());
     warnings.extend(plugins.err().map(|cause| format!("the effect on plugins is unknown: {cause}")));
+    warnings.extend(request.shared.rollout.policy_warnings(&policy));
     let mut disruptions: Vec<String> =
         operator.disruptions(&policy).iter().map(|line| operator.with_names(line)).collect();
     let sessions = operator.session_effects(&policy).await;

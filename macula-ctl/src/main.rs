@@ -14,6 +14,7 @@ mod context;
 mod daemon;
 mod error;
 mod group_wait;
+mod input;
 mod log_buffer;
 mod logging;
 mod output;

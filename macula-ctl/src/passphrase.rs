@@ -1,7 +1,6 @@
 //! Reads passphrases and passwords from a file, or from the terminal without echo.
 
-use std::fs::File;
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use macula::config::first_line;
@@ -67,14 +66,13 @@ pub(crate) fn new_password(question: &str) -> Result<String, CliError> {
 }
 
 fn in_file(file: &Path) -> Result<String, CliError> {
-    let mut bytes = Vec::new();
     let is_stdin = file == Path::new("-");
     let name = if is_stdin { "stdin".into() } else { file.display().to_string() };
     let read = match is_stdin {
-        true => std::io::stdin().read_to_end(&mut bytes),
-        false => File::open(file).and_then(|mut file| file.read_to_end(&mut bytes)),
+        true => crate::input::read(std::io::stdin()),
+        false => crate::input::read_file(file),
     };
-    read.map_err(CliError::io(&name))?;
+    let bytes = read.map_err(CliError::io(&name))?;
     first_line(&bytes).map_err(|error| CliError::new(Kind::Other, format!("{name}: {error}")))
 }
 

@@ -12,9 +12,13 @@ use macula::data_dir::upgrade;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use crate::documents::digest_of;
 use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 
 const FILE: &str = "assignment.json";
+
+/// Maximum number of removed users that a site remembers.
+const REMOVED_USERS_MAX: usize = 256;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -32,6 +36,9 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
+    /// The [fingerprints](fingerprint) of the last users that have left the file, by which an older users file is recognized.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    removed_users: Vec<String>,
     /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
     #[serde(default)]
     is_incomplete: bool,
@@ -86,6 +93,7 @@ impl SiteSettings {
         }
         let has_new_settings =
             record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
+        record.note_removals(&user_hashes(node).unwrap_or_default(), assignment);
         let users = record.begin(node, assignment, has_new_settings);
         files::save(node, FILE, &record)?;
 
@@ -130,8 +138,8 @@ impl Record {
         let id = node.node_id().to_string();
         match files::load::<Self>(node, FILE) {
             Some(record) if record.node == id => record,
-            Some(Self { users, is_incomplete, .. }) => {
-                Self { node: id, users, is_incomplete, ..Self::default() }
+            Some(Self { users, removed_users, is_incomplete, .. }) => {
+                Self { node: id, users, removed_users, is_incomplete, ..Self::default() }
             }
             // With version 0, the site would count as new, and would not wait for its stage.
             None => Self { node: id, version: 1, is_incomplete: true, ..Self::default() },
@@ -143,6 +151,36 @@ impl Record {
         let present = node.operator().gateway()?.users().ok()?;
         let user = self.users.iter().find(|user| !present.contains(user))?;
         Some(format!("the user `{user}` was removed at the site"))
+    }
+
+    /// Describes a password that differs from the file's, or a removed user that is back with its password.
+    fn changed_user(&self, present: &[(String, String)]) -> Option<String> {
+        if let Some((user, _)) = present.iter().find(|entry| self.has_returned(entry)) {
+            return Some(format!("the user `{user}` has left the file, but is back at the site"));
+        }
+        let (_, expected) = self.digest.split_once('.')?;
+        let mut hashes: BTreeMap<String, String> = BTreeMap::new();
+        for (user, line) in present.iter().filter(|(user, _)| self.users.binary_search(user).is_ok()) {
+            // A second line for a user is a change too.
+            hashes.entry(user.clone()).or_default().push_str(line);
+        }
+        (digest_of(self.attempt?, &hashes) != expected).then(|| "a password was changed at the site".into())
+    }
+
+    fn has_returned(&self, entry: &(String, String)) -> bool {
+        self.users.binary_search(&entry.0).is_err() && self.removed_users.contains(&fingerprint(entry))
+    }
+
+    /// Remembers the `present` users that an assignment removes. Those that were removed before are removed again.
+    fn note_removals(&mut self, present: &[(String, String)], assignment: &Assignment) {
+        for entry @ (user, _) in present.iter().filter(|(user, _)| !assignment.users.contains_key(user)) {
+            match (self.users.contains(user), self.removed_users.contains(&fingerprint(entry))) {
+                (true, false) => self.removed_users.push(fingerprint(entry)),
+                (false, true) => self.users.push(user.clone()),
+                _ => {}
+            }
+        }
+        self.removed_users.drain(..self.removed_users.len().saturating_sub(REMOVED_USERS_MAX));
     }
 
     /// Describes the users and saved values that may be left over from a damaged record.
@@ -258,7 +296,11 @@ impl Record {
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
-            (None, _) if !is_pending => match self.missing_user(node).or_else(|| self.leftovers(node)) {
+            (None, _) if !is_pending => match self
+                .missing_user(node)
+                .or_else(|| self.leftovers(node))
+                .or_else(|| self.changed_user(&user_hashes(node)?))
+            {
                 Some(problem) => (SettingsState::Refused, Some(problem)),
                 None => (SettingsState::Current, None),
             },
@@ -279,6 +321,15 @@ impl Record {
     }
 }
 
+fn user_hashes(node: &Node) -> Option<Vec<(String, String)>> {
+    node.operator().gateway()?.user_hashes().ok()
+}
+
+/// Returns a hash of a user's name and password hashes.
+fn fingerprint(entry: &(String, String)) -> String {
+    digest_of(0, &[entry.clone()].into())
+}
+
 fn is_saved(node: &Node, key: &str) -> bool {
     node.operator().get_config_at_next_start(key).is_ok_and(|entry| entry.origin == Origin::Saved)
 }
@@ -288,6 +339,34 @@ mod tests {
     use macula::NodeId;
 
     use super::*;
+
+    #[test]
+    fn only_the_files_passwords_count_and_a_removed_user_stays_removed() {
+        let users = |entries: &[(&str, &str)]| {
+            Vec::from_iter(entries.iter().map(|(name, hash)| (name.to_string(), hash.to_string())))
+        };
+        let assignment = Assignment {
+            attempt: 2,
+            users: users(&[("a", "1")]).into_iter().collect(),
+            ..Assignment::default()
+        };
+        let mut record = Record { users: vec!["a".into(), "b".into()], ..Record::default() };
+        let earlier = users(&[("a", "1"), ("b", "2")]);
+        record.note_removals(&earlier, &assignment);
+        record = Record { users: vec!["a".into()], attempt: Some(2), digest: assignment.digest(), ..record };
+
+        for (present, is_current) in [
+            (users(&[("own", "3"), ("a", "1")]), true),
+            (users(&[("a", "1"), ("b", "set at the site")]), true),
+            (users(&[("a", "by hand")]), false),
+            (users(&[("a", "by hand"), ("a", "1")]), false),
+            (earlier.clone(), false),
+        ] {
+            assert_eq!(record.changed_user(&present).is_none(), is_current, "{present:?}");
+        }
+        record.note_removals(&earlier, &assignment);
+        assert_eq!(record.users, ["a", "b"], "the next attempt removes the user again");
+    }
 
     #[tokio::test]
     async fn an_interrupted_attempt_counts_only_if_its_settings_were_saved() {

@@ -82,10 +82,12 @@ impl SettingsState {
 impl Assignment {
     /// Returns a hash of the settings and one of the users, separated by a dot. A change for other sites affects neither.
     pub(crate) fn digest(&self) -> String {
-        let hash = |values| {
-            let content = serde_json::to_vec(&(self.attempt, values)).expect("the keys are strings");
-            BASE32_NOPAD.encode(&Sha256::digest(content)[..10])
-        };
-        format!("{}.{}", hash(&self.settings), hash(&self.users))
+        format!("{}.{}", digest_of(self.attempt, &self.settings), digest_of(self.attempt, &self.users))
     }
+}
+
+/// Returns one part of an assignment's [digest](Assignment::digest).
+pub(crate) fn digest_of(attempt: u64, values: &BTreeMap<String, String>) -> String {
+    let content = serde_json::to_vec(&(attempt, values)).expect("the keys are strings");
+    BASE32_NOPAD.encode(&Sha256::digest(content)[..10])
 }

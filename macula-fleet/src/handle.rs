@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use macula::authorization::Policy;
 use macula::config::ConfigErrors;
 use macula::config::fleet::{FleetFile, UserEntry, is_hash};
 use macula::tasks::spawn_blocking;
@@ -158,6 +159,14 @@ impl FleetRollout {
     /// Returns the state of a site or of another server with any problem, or `None` if no file applies to it.
     pub fn state_of(&self, id: NodeId) -> Option<(SettingsState, Option<String>)> {
         self.rollout.state_of(&self.node.upgrade()?, id)
+    }
+
+    /// Describes the topics and users of the applied file that would not work under `policy`.
+    pub fn policy_warnings(&self, policy: &Policy) -> Vec<String> {
+        self.node
+            .upgrade()
+            .map(|node| self.rollout.policy_warnings(policy, &node.realm()))
+            .unwrap_or_default()
     }
 
     /// Checks that the node holds its mesh's key, and so may have a fleet file.

@@ -10,8 +10,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::config::fleet::{FleetFile, is_hash};
-use macula::{Member, Node, NodeId, WeakNode};
+use macula::authorization::Policy;
+use macula::config::fleet::{FleetFile, is_hash, without_comments};
+use macula::{Member, Node, NodeId, Realm, WeakNode};
 use macula_proto::erase::boxed;
 use macula_proto::pacing::pause_after_scan;
 use macula_proto::{Clock as _, SystemClock};
@@ -84,6 +85,10 @@ impl Rollout {
         self.desired.lock().fleet.clone()
     }
 
+    pub(crate) fn policy_warnings(&self, policy: &Policy, realm: &Realm) -> Vec<String> {
+        self.desired.lock().file.policy_warnings(policy, realm)
+    }
+
     /// Stores a file and returns its version, unless this node has that version or a later one.
     pub(crate) fn replace(&self, node: &Node, mut fleet: Fleet) -> Result<Option<u64>, FleetError> {
         let file = FleetFile::parse("text", &fleet.text)
@@ -93,6 +98,8 @@ impl Rollout {
                 "a password is not hashed; `macula_ctl fleet apply` does that".into(),
             ));
         }
+        // An older `macula_ctl` sends the comments.
+        fleet.text = without_comments(&fleet.text);
         let desired = &mut *self.desired.lock();
         if fleet.version == 0 {
             // This node may have been restored, and its clock may be behind.

@@ -202,6 +202,11 @@ impl GatewayHooks for GatewayControl {
         Ok(was_there)
     }
 
+    fn user_hashes(&self) -> Result<Vec<(String, String)>, UserError> {
+        let Some(hub) = self.hub.upgrade() else { return Ok(Vec::new()) };
+        Self::users_file(&hub)?.hashes().map_err(user_error)
+    }
+
     fn set_user_hashes(&self, users: &[(String, String)]) -> Result<(), UserError> {
         let hub = self.hub.upgrade().ok_or_else(|| UserError::Unavailable("the gateway is closed".into()))?;
         Self::users_file(&hub)?.set_hashes(users).map_err(user_error)?;

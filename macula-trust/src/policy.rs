@@ -247,6 +247,18 @@ impl Policy {
         !of_nodes().any(|grant| grant.has_some(rights)) || self.allows_some(principal, roles, realm, rights)
     }
 
+    /// Returns whether `principal` has `right` to at least one of the names that `pattern` matches.
+    pub fn allows_part(
+        &self,
+        principal: &Principal,
+        roles: &[String],
+        realm: &Realm,
+        right: Right,
+        pattern: &str,
+    ) -> bool {
+        self.rule_set(principal, roles, realm, right).parts(pattern).is_some_and(|parts| !parts.is_empty())
+    }
+
     /// Checks a request, and reports the rules that decided it. `roles` has the same meaning as in
     /// [`allows`](Self::allows).
     pub fn explain(

@@ -119,6 +119,14 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Returns a [`UserError`], and leaves the users unchanged.
     fn set_user(&self, name: &str, password: Option<&str>) -> Result<bool, UserError>;
 
+    /// Returns each user with its password hashes, as [`set_user_hashes`](Self::set_user_hashes) takes them.
+    ///
+    /// # Errors
+    /// Returns a [`UserError`] if the users cannot be read.
+    fn user_hashes(&self) -> Result<Vec<(String, String)>, UserError> {
+        Err(UserError::Unavailable("this gateway reveals no password hashes".into()))
+    }
+
     /// Changes several users at once. Each has one or two password hashes, separated by a space, or none to be removed.
     ///
     /// # Errors

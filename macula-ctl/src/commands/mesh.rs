@@ -98,7 +98,7 @@ async fn import(
     let pem = match file {
         file if file == Path::new("-") => text_of_stdin()?,
         file => {
-            let bytes = std::fs::read(file).map_err(CliError::io(file.display()))?;
+            let bytes = crate::input::read_file(file).map_err(CliError::io(file.display()))?;
             let text = decoded(&bytes).map_err(std::io::Error::other);
             text.map_err(CliError::io(file.display()))?.into_owned()
         }

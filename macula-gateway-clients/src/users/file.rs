@@ -169,6 +169,16 @@ impl UsersFile {
         Ok(names)
     }
 
+    /// Returns the user and the hashes on each line.
+    ///
+    /// # Errors
+    /// As for [`names`](Self::names).
+    pub fn hashes(&self) -> Result<Vec<(String, String)>, UsersError> {
+        let text = self.text()?.unwrap_or_default();
+        let entries = text.lines().filter_map(|line| trimmed(line).split_once(':'));
+        Ok(entries.map(|(name, hashes)| (name.to_owned(), hashes.to_owned())).collect())
+    }
+
     /// Sets a user's password, and returns whether the user is new.
     ///
     /// Blocks for a fraction of a second to hash the password. Other lines of the file are preserved.

@@ -64,17 +64,19 @@ impl Node {
         let layer = &self.inner.groups.layer;
         let realm = &status.realm;
         let left = || format!("{}; {REJOIN_ADVICE}", CoordinationError::Left(realm.clone()));
+        // The servers report their own group. Otherwise, the absence of one would make every site raise an alert.
+        let is_bystander = self.inner.core.scope.is_some() && status.member.is_none();
         GroupFacts {
             realm: realm.clone(),
             is_known: status.group.is_some(),
             is_missing: layer.misses_group(realm),
             is_member: status.member.is_some(),
             has_leader: status.leader.is_some(),
-            has_majority: status.has_majority(),
+            has_majority: is_bystander || status.has_majority(),
             lacks_data_dir: self.lacks_data_dir(),
             voters: status.voters.len(),
             voters_wanted: self.operator().config().platform.voters,
-            silent_voters: status.silent.len(),
+            silent_voters: if is_bystander { 0 } else { status.silent.len() },
             rival: status.foreign.map(|rival| (rival.node, rival.kinship.to_string())),
             stopped: status
                 .member

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
+use macula::Config;
+use macula::authorization::Policy;
 use macula::config::fleet::{self, FleetFile, SiteValues, UserEntry};
-use macula_console::api::{Fleet, SettingsState, Site};
+use macula_console::api::{Fleet, SettingsState, Site, Status};
 use macula_gateway::UsersFile;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -14,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::ROUTE;
 use crate::cli::FleetApply;
 use crate::client::Client;
+use crate::commands::policy_deployment;
 use crate::commands::sites::{settings_problems, settings_word};
 use crate::error::{CliError, Kind};
 use crate::output::{self, count};
@@ -97,7 +100,7 @@ impl Update {
         let name = path.display().to_string();
         let text = fleet::read(path).map_err(|error| invalid(&error))?;
         // A mistake is reported even if the node is not a server.
-        parse(&name, &text)?;
+        let written = parse(&name, &text)?;
         let mut fleet: Fleet = client.get(ROUTE).await?;
         let old = parse("the applied file", &fleet.text)?;
         let hash = |user: &UserEntry, known: &[String]| {
@@ -105,6 +108,10 @@ impl Update {
         };
         let text = old.prepare_successor(&name, &text, &hash).map_err(|errors| invalid(&errors))?;
         let new = parse(&name, &text)?;
+        for warning in written.warnings().into_iter().chain(policy_warnings(client, &written).await?) {
+            output::say(&format!("warning: {warning}"));
+        }
+        remaining_keys(&old, &new).iter().for_each(|note| output::say(note));
         fleet.text = text;
         fleet.version = 0;
         Ok(Self { fleet, old, new })
@@ -118,13 +125,17 @@ impl Update {
     fn changes(&self, sites: &[Site]) -> BTreeMap<String, Vec<String>> {
         let mut names: Vec<String> =
             sites.iter().filter_map(|site| Some(site.scope.as_ref()?.to_lowercase())).collect();
-        let renamed_from = |name: &str| {
-            sites.iter().find(|site| site.former_scopes.iter().any(|it| it.eq_ignore_ascii_case(name)))
-        };
+        let mut by_scope = BTreeMap::new();
+        let mut by_former_scope = BTreeMap::new();
+        for site in sites.iter().rev() {
+            by_scope.extend(site.scope.iter().map(|name| (name.to_lowercase(), site)));
+            by_former_scope.extend(site.former_scopes.iter().map(|name| (name.to_lowercase(), site)));
+        }
+        let renamed_from = |name: &str| by_former_scope.get(name);
         for name in self.new.site_names() {
             if let Some(current) = renamed_from(name).and_then(|site| site.scope.as_ref()) {
                 output::say(&format!("note: `{name}` selects the site that is now called `{current}`"));
-            } else if !name.ends_with('*') && !names.iter().any(|known| known == name) {
+            } else if !name.ends_with('*') && !by_scope.contains_key(name) {
                 output::say(&format!("note: no site is called `{name}` yet"));
             }
         }
@@ -134,9 +145,7 @@ impl Update {
         names.dedup();
         let mut changes = BTreeMap::<String, Vec<String>>::new();
         for name in names {
-            let site = sites
-                .iter()
-                .find(|site| site.scope.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(&name)));
+            let site = by_scope.get(&name);
             let mut all = vec![name.clone()];
             all.extend(site.iter().flat_map(|site| site.former_scopes.iter().cloned()));
             for change in differences(&self.old.values_for_names(&all), &self.new.values_for_names(&all)) {
@@ -145,6 +154,34 @@ impl Update {
         }
         changes
     }
+}
+
+async fn policy_warnings(client: &Client, file: &FleetFile) -> Result<Vec<String>, CliError> {
+    let deployed = policy_deployment::current(client).await?;
+    let Some(policy) = deployed.and_then(|it| Policy::parse("the policy", &it.text).ok()) else {
+        return Ok(Vec::new());
+    };
+    let status: Status = client.get("/v1/status").await?;
+    let realm = status.realms.first().and_then(|name| name.parse().ok()).unwrap_or_default();
+    Ok(file.policy_warnings(&policy, &realm))
+}
+
+/// Returns a note for each key that leaves `[all]`, since `site.toml` has a copy of that section.
+fn remaining_keys(old: &FleetFile, new: &FleetFile) -> Vec<String> {
+    let kept = new.values_for("").settings;
+    let defaults = Config::default();
+    let mut notes = Vec::new();
+    for key in old.values_for("").settings.into_keys().filter(|key| !kept.contains_key(key)) {
+        let default = defaults.get(&key).map(|value| value.to_string()).unwrap_or_default();
+        let remedy = match &*default {
+            "" => "remove it there".into(),
+            _ => format!("to end it at all sites, write `{key} = {default}` instead"),
+        };
+        notes.push(format!(
+            "note: `{key}` stays in force at each board whose own macula.toml has it from site.toml; {remedy}"
+        ));
+    }
+    notes
 }
 
 fn differences(old: &SiteValues, new: &SiteValues) -> Vec<String> {
@@ -189,4 +226,19 @@ fn invalid(error: &dyn ToString) -> CliError {
         error.to_string(),
         "nothing was changed; docs/reference/provisioning.md describes the file",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_leaves_the_section_for_all_sites_comes_with_a_remedy() {
+        let file = |text| FleetFile::parse("f", text).unwrap();
+        let old = file(
+            "[all]\nforward.services = ['ssh=127.0.0.1:22']\nnode.metered = true\n[site.a]\nrouting.k = 4",
+        );
+        let notes = remaining_keys(&old, &file("[all]\nnode.metered = false"));
+        assert!(notes.len() == 1 && notes[0].contains("`forward.services = []`"), "{notes:?}");
+    }
 }

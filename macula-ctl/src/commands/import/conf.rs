@@ -106,7 +106,7 @@ pub(super) fn list(directory: &Path) -> Result<Vec<PathBuf>, CliError> {
 
 /// Reads a text file. Invalid UTF-8 is replaced, because mosquitto tolerates it in comments.
 pub(super) fn read_text(file: &Path) -> Result<String, CliError> {
-    let bytes = fs::read(file).map_err(unreadable(file))?;
+    let bytes = crate::input::read_file(file).map_err(unreadable(file))?;
     Ok(decoded(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes)).into_owned())
 }
 

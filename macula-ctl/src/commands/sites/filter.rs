@@ -20,7 +20,7 @@ pub(super) fn has_problem(site: &Site) -> bool {
 
 impl SiteFilter {
     pub(super) fn matches(&self, site: &Site) -> bool {
-        self.tags.iter().all(|(name, value)| site.tags.get(name) == Some(value))
+        self.tags.iter().all(|(name, value)| has_tag(site, name, value))
             && (self.names.is_empty() || self.names.iter().any(|name| has_name(site, name)))
             && (self.states.is_empty() || self.states.contains(&site.state))
             && (!self.problems || site.state != "alive" || has_problem(site))
@@ -39,6 +39,11 @@ impl SiteFilter {
         }
         Ok(targets)
     }
+}
+
+/// Ignores spaces and line ends around the wanted tag, which a list from a file may have.
+fn has_tag(site: &Site, name: &str, wanted: &str) -> bool {
+    site.tags.get(name.trim()).is_some_and(|value| value == wanted || value == wanted.trim())
 }
 
 fn has_name(site: &Site, wanted: &str) -> bool {

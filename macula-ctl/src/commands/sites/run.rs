@@ -13,7 +13,7 @@ use macula_console::api::Site;
 use macula_proto::erase::boxed;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, stdin};
+use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -44,10 +44,10 @@ pub(super) async fn run(client: &Client, args: &SitesRun) -> Result<(), CliError
     check_command(&args.command)?;
     let all = filter::all(client, !args.filter.problems).await?;
     let sites = args.filter.targets(&all)?;
-    let mut input = Vec::new();
-    if args.stdin {
-        stdin().read_to_end(&mut input).await.map_err(CliError::io("stdin"))?;
-    }
+    let input = match args.stdin {
+        true => crate::input::read(io::stdin()).map_err(CliError::io("stdin"))?,
+        false => Vec::new(),
+    };
     let mut results: Vec<SiteResult> = sites.iter().map(|site| SiteResult::skipped(site)).collect();
     let progress = ProgressBar::new(sites.len() as u64);
     // After an interruption, the operator needs to know which sites have been changed.

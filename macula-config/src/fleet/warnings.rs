@@ -1,0 +1,133 @@
+//! Finds the values of a fleet file that are valid, but would not work at a site.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use macula_proto::spelling::canonical;
+use macula_proto::{NodeId, Realm};
+use macula_trust::policy::{Principal, Right, SCOPE_ROLE_PREFIX};
+
+use super::FleetFile;
+use crate::policy::Policy;
+use crate::schema::key_index;
+use crate::{Config, Entry, KEYS, Origin, Raw, Value};
+
+/// Maximum number of users that one warning names.
+const NAMED_MAX: usize = 5;
+
+impl FleetFile {
+    /// Returns the warnings that `config check` would give at the sites, if they had no settings of their own.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut checked = BTreeSet::new();
+        let mut warnings = BTreeSet::new();
+        for name in self.by_name.keys() {
+            let settings = self.settings_for(name);
+            if !checked.insert(Vec::from_iter(settings.iter().map(|(key, (_, raw))| (*key, raw.to_string()))))
+            {
+                continue;
+            }
+            let mut values = vec![None; KEYS.len()];
+            let own =
+                settings.into_iter().map(|(key, (entry, raw))| (key, raw.clone(), entry.origin.clone()));
+            for (key, raw, origin) in own.chain([("scope.enabled", true.into(), Origin::Runtime)]) {
+                values[key_index(key).expect("the keys are valid")] = Some((raw, origin));
+            }
+            let (config, errors) = Config::from_raw(values, Vec::new(), Vec::new(), Vec::new());
+            warnings.extend(config.warnings().iter().cloned().chain(errors.iter().map(ToString::to_string)));
+        }
+        warnings.into_iter().collect()
+    }
+
+    /// Describes the shared topics that `policy` keeps from the sites, and the users that it leaves without rights.
+    pub fn policy_warnings(&self, policy: &Policy, realm: &Realm) -> Vec<String> {
+        let mut warnings = BTreeSet::new();
+        let site = Principal::Node(NodeId::from_bytes([0; 32]));
+        for name in self.by_name.keys() {
+            let roles = [format!("{SCOPE_ROLE_PREFIX}{}", name.replace('*', "any"))];
+            let settings = self.settings_for(name);
+            let Some((Entry { value: Value::List(shared), .. }, _)) = settings.get("scope.shared") else {
+                continue;
+            };
+            for filter in shared {
+                if !policy.allows_part(&site, &roles, realm, Right::Subscribe, &canonical(filter)) {
+                    warnings.insert(format!(
+                        "the policy does not let the sites read `{filter}`, which the fleet file has in `scope.shared`: \
+                         add it to `subscribe` and `durable` under `[all_nodes]`"
+                    ));
+                }
+            }
+        }
+
+        let has_rights = |name: &&String| {
+            let client = Principal::Client { user: (*name).clone(), id: "any".into() };
+            [Right::Publish, Right::Subscribe]
+                .into_iter()
+                .any(|right| policy.allows_part(&client, &[], realm, right, "#"))
+        };
+        let mut users = BTreeSet::new();
+        users.extend(
+            self.users().into_iter().filter(|user| !user.passwords.is_empty()).map(|user| &user.name),
+        );
+        users.retain(|name| !has_rights(name));
+        if !users.is_empty() {
+            let named =
+                Vec::from_iter(users.iter().take(NAMED_MAX).map(|name| format!("`{name}`"))).join(", ");
+            let more = if users.len() > NAMED_MAX {
+                format!(" and {} more", users.len() - NAMED_MAX)
+            } else {
+                String::new()
+            };
+            warnings.insert(format!(
+                "the policy gives these users of the fleet file no rights, so the sites drop their messages: {named}{more}; \
+                 give each a section `[user.NAME]`"
+            ));
+        }
+        warnings.into_iter().collect()
+    }
+
+    /// Returns the settings of the sites that have `name`, or that only its final `*` selects.
+    fn settings_for(&self, name: &str) -> BTreeMap<&'static str, &(Entry, Raw)> {
+        let mut settings = BTreeMap::new();
+        for section in self.sections_for(&[name.to_owned()]) {
+            settings.extend(section.settings.iter().map(|setting| (setting.0.key.name, setting)));
+        }
+        settings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_without_a_unit_or_an_effect_is_reported_with_its_line() {
+        let warnings = |text: &str| FleetFile::parse("f", text).unwrap().warnings();
+        assert_eq!(warnings("[all]\nscope.export = ['#']\ngateway.mqtt = '0.0.0.0:1883'"), [""; 0]);
+        let found = warnings(
+            "[all]\nscope.shared = ['a/#']\n[site.van]\nscope.export = ['a/b']\nrpc.default_timeout = 30",
+        );
+        assert!(
+            found.len() == 2 && found[0].starts_with("f:4: ") && found[1].starts_with("f:5: "),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn a_policy_must_cover_the_shared_topics_and_the_users() {
+        let file = "[all]\nscope.shared = ['fleet/#']\nusers.meter = 'p'\n\
+                    [group.vans]\nsites = ['van-*']\nscope.shared = ['cmnd/#']\nusers.plug = 'p'\nusers.gone = []";
+        let file = FleetFile::parse("f", file).unwrap();
+        let warnings =
+            |policy: &str| file.policy_warnings(&Policy::parse("p", policy).unwrap(), &Realm::default());
+        assert_eq!(
+            warnings("[all_nodes]\nsubscribe = ['#']\n[all_users]\npublish = ['a/{client}']"),
+            [""; 0]
+        );
+        let found = warnings(
+            "[all_nodes]\nsubscribe = ['fleet/#', 'sites/{scope}/#']\n[user.meter]\npublish = ['a']",
+        );
+        assert!(
+            found.len() == 2 && found[0].contains("`cmnd/#`") && found[1].contains(": `plug`;"),
+            "{found:?}"
+        );
+    }
+}
