@@ -119,22 +119,23 @@ impl Adoptions {
         }
     }
 
-    /// Turns the backlog of a proxy that has moved into an inherited one, if its successor's begins earlier. A moved backlog is
-    /// sent first, and would overtake the messages that were held back for a new board while the old one took them.
+    /// Turns the backlog of a proxy that has moved into an inherited one, if any of its successor's begins earlier. A moved
+    /// backlog is sent first, and would overtake the messages that were held back for a new board or copied from an older one.
     pub(super) fn merge_moved_backlog(&self, ledger: &mut Ledger, moved: ReaderId) {
         let is_due = |it: &&Reader| it.destination.definition.is_proxy() && !it.is_drained();
         let Some(source) = ledger.reader(moved).filter(is_due) else { return };
-        let is_heir = |Reader { destination, progress, .. }: &Reader| {
+        let begins_earlier =
+            |it: &Reader| !it.is_drained() && it.progress.cursor.index < source.progress.cursor.index;
+        let is_heir = |heir @ Reader { destination, .. }: &Reader| {
             let patterns = &destination.definition.patterns;
+            let inherited = destination.inherited.iter().filter_map(|id| ledger.reader(*id));
             !destination.is_closed
                 && !destination.is_inherited()
                 && destination.target().is_some_and(|it| Some(it) == source.destination.target())
-                && progress.cursor.index < source.progress.cursor.index
+                && inherited.chain([heir]).any(begins_earlier)
                 && source.destination.definition.patterns.iter().all(|pattern| patterns.contains(pattern))
         };
-        let Some((heir, _)) = ledger.readers().find(|(_, it)| !it.is_drained() && is_heir(it)) else {
-            return;
-        };
+        let Some((heir, _)) = ledger.readers().find(|(_, it)| is_heir(it)) else { return };
         let tail = source.tail;
         inherit(ledger, self.context.me, heir, moved);
         ledger.advance(moved, tail, 0);
