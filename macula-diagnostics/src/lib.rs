@@ -50,8 +50,8 @@ pub mod events;
 mod finding;
 pub mod health;
 pub mod probe;
-#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
 pub mod sites;
+#[cfg_attr(not(feature = "otel"), path = "no_spans.rs")]
 pub mod spans;
 pub mod startup;
 pub mod supervisor;
