@@ -92,8 +92,8 @@ mod metrics;
 mod quic;
 mod race;
 mod realm_key;
-#[doc(hidden)]
 pub mod resumable;
+#[doc(hidden)]
 pub mod runtime;
 mod shared_task;
 mod signer;

@@ -21,6 +21,7 @@ const RECENT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The content of [`FILE`]. Its times are in Unix milliseconds.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[doc(hidden)]
 pub struct RestoreRecord {
     pub taken_ms: u64,
     pub restored_ms: u64,

@@ -1,4 +1,6 @@
 //! Requires new public structs to be `#[non_exhaustive]`, so that they can gain fields after their release.
+//!
+//! A hidden struct is shared only among our crates, and is not part of the API.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -28,7 +30,7 @@ pub(super) fn check(path: &str, text: &str, released: &HashSet<String>) -> Vec<F
     for (at, line) in lines.iter().enumerate() {
         let Some(name) = struct_name(line).filter(|name| !released.contains(*name)) else { continue };
         let mut attributes = lines[..at].iter().rev().take_while(|line| !line.is_empty() && **line != "}");
-        let is_exhaustive = !attributes.any(|line| *line == "#[non_exhaustive]");
+        let is_exhaustive = !attributes.any(|line| ["#[non_exhaustive]", "#[doc(hidden)]"].contains(line));
         if is_exhaustive && has_only_public_fields(&lines[at..]) && !is_waived(&lines, at, RULE) {
             let advice = format!("`{name}` could never gain a field: mark it `#[non_exhaustive]`");
             findings.push(Finding::new(path, at + 1, RULE, advice));
