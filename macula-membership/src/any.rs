@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula_proto::erase::BoxFuture;
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Frame, NodeId};
-use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target, reject_stream};
+use macula_transport::{AnyRx, AnyTransport, AnyTx, PeerEvent, Target};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -15,35 +15,6 @@ use crate::{Event, EventReceiver, Joined, Member, MemberState, Membership, Membe
 
 /// Maximum number of dead and departed members that are remembered for a custom membership.
 const GONE_MAX: usize = 4_096;
-
-/// The hooks through which a node drives a custom [`Membership`].
-///
-/// The node forwards the frames of [`Service::Membership`](macula_proto::Service::Membership). All methods
-/// have defaults, so an empty `impl` is enough for a membership that does not use the node's transport.
-pub trait MembershipLayer: Membership {
-    /// Runs the membership's background work as a supervised task. Must not return before `stop` is
-    /// cancelled. It is called again after a panic.
-    fn run(&self, stop: CancellationToken) -> impl Future<Output = ()> + Send {
-        stop.cancelled_owned()
-    }
-
-    /// Handles a peer connecting or disconnecting. Must not block.
-    fn on_peer(&self, _event: &PeerEvent) {}
-
-    /// Handles an inbound datagram. Must not block.
-    fn on_datagram(&self, _from: NodeId, _frame: Frame) {}
-
-    /// Serves an inbound stream. By default the stream is reset.
-    fn on_stream(
-        &self,
-        _from: NodeId,
-        _first: Frame,
-        tx: AnyTx,
-        rx: AnyRx,
-    ) -> impl Future<Output = ()> + Send {
-        async { reject_stream(tx, rx) }
-    }
-}
 
 /// A node's membership. SWIM is dispatched statically, and other implementations are boxed.
 #[derive(Clone)]
@@ -66,10 +37,9 @@ pub struct CustomMembership {
 macula_proto::opaque_debug!(CustomMembership);
 
 impl AnyMembership {
-    pub fn custom(layer: impl MembershipLayer) -> Self {
+    pub fn custom(layer: Box<dyn DynMembership>) -> Self {
         // The node sets its own tags right after this.
         let supports_tags = !matches!(layer.set_tags(Tags::new()), Err(MembershipError::Unsupported(_)));
-        let layer = Box::new(Boxed(layer));
         Self::Custom(Arc::new(CustomMembership { layer, supports_tags, history: Mutex::default() }))
     }
 
@@ -256,8 +226,9 @@ impl MemberHistory {
     }
 }
 
-/// Object-safe form of [`Membership`] and [`MembershipLayer`].
-trait DynMembership: Send + Sync {
+/// Object-safe form of [`Membership`], with the hooks through which a node drives it.
+#[doc(hidden)]
+pub trait DynMembership: Send + Sync {
     fn local(&self) -> Member;
     fn members(&self) -> Arc<[Member]>;
     fn subscribe(&self) -> EventReceiver;
@@ -268,48 +239,4 @@ trait DynMembership: Send + Sync {
     fn on_peer(&self, event: &PeerEvent);
     fn on_datagram(&self, from: NodeId, frame: Frame);
     fn on_stream(&self, from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) -> BoxFuture<'_, ()>;
-}
-
-struct Boxed<M>(M);
-
-impl<M: MembershipLayer> DynMembership for Boxed<M> {
-    fn local(&self) -> Member {
-        self.0.local()
-    }
-
-    fn members(&self) -> Arc<[Member]> {
-        self.0.members()
-    }
-
-    fn subscribe(&self) -> EventReceiver {
-        self.0.subscribe()
-    }
-
-    fn join(&self, seeds: Vec<Target>) -> BoxFuture<'_, Result<Joined, MembershipError>> {
-        Box::pin(self.0.join(seeds))
-    }
-
-    fn leave(&self, timeout: Duration) -> BoxFuture<'_, Result<(), MembershipError>> {
-        Box::pin(self.0.leave(timeout))
-    }
-
-    fn set_tags(&self, tags: Tags) -> Result<(), MembershipError> {
-        self.0.set_tags(tags)
-    }
-
-    fn run(&self, stop: CancellationToken) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.run(stop))
-    }
-
-    fn on_peer(&self, event: &PeerEvent) {
-        self.0.on_peer(event);
-    }
-
-    fn on_datagram(&self, from: NodeId, frame: Frame) {
-        self.0.on_datagram(from, frame);
-    }
-
-    fn on_stream(&self, from: NodeId, first: Frame, tx: AnyTx, rx: AnyRx) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.on_stream(from, first, tx, rx))
-    }
 }

@@ -166,9 +166,8 @@ mod updates;
 
 pub use accusation::Accusation;
 pub use admission::Voucher;
-pub use any::MembershipLayer;
 #[doc(hidden)]
-pub use any::{AnyMembership, CustomMembership};
+pub use any::{AnyMembership, CustomMembership, DynMembership};
 pub use codec::Decoded;
 pub use config::{ConfigError, PACKET_BYTES_MAX, SwimConfig};
 pub use deprecated::*;

@@ -38,6 +38,7 @@
 //! - A custom layer's metrics are not exported unless the application adds them.
 
 mod directory;
+mod membership;
 mod reject;
 
 use std::fmt;
@@ -45,13 +46,15 @@ use std::sync::Arc;
 
 pub use macula_dht::{Directory, MemoryDirectory, MemoryDirectoryNetwork};
 pub(crate) use macula_membership::AnyMembership;
-pub use macula_membership::{Membership, MembershipLayer};
+pub use macula_membership::Membership;
 use macula_proto::{Clock, Gate, NodeId, Signer};
 pub(crate) use macula_transport::reject_stream;
 pub use macula_transport::{AddressBook, AnyRx, AnyTransport, AnyTx, HangUp, Identity, Transport};
 
 pub(crate) use self::directory::AnyDirectory;
 pub use self::directory::DirectoryLayer;
+pub use self::membership::MembershipLayer;
+pub(crate) use self::membership::custom_membership;
 pub(crate) use self::reject::RejectAll;
 use crate::config::Config;
 

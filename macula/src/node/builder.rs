@@ -13,8 +13,8 @@ use super::options::StartOptions;
 use super::startup;
 use crate::config::{Raw, RawConfig};
 use crate::layers::{
-    AnyDirectory, AnyMembership, AnyTransport, BoxError, CustomLayers, DirectoryLayer, HangUp, LayerContext,
-    MembershipLayer, TransportContext,
+    AnyDirectory, AnyTransport, BoxError, CustomLayers, DirectoryLayer, HangUp, LayerContext,
+    MembershipLayer, TransportContext, custom_membership,
 };
 use crate::{Node, StartError};
 
@@ -246,7 +246,7 @@ impl NodeBuilder {
         mut self,
         create: impl FnOnce(LayerContext) -> Result<M, BoxError> + Send + Sync + 'static,
     ) -> Self {
-        self.layers.membership = Some(Box::new(|context| create(context).map(AnyMembership::custom)));
+        self.layers.membership = Some(Box::new(|context| create(context).map(custom_membership)));
         self
     }
 
