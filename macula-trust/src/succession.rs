@@ -4,7 +4,7 @@
 //! |---|---|
 //! | while the site's board responds | a clone, and stays refused while that board is off |
 //! | on other hardware and under a host name that the site's board has not taken, if sites are named after theirs | a clone |
-//! | otherwise, on other hardware | the site's card, which has moved, unless the site's board connects within [`MOVE_DELAY`] |
+//! | otherwise, on other hardware | the site's card, which has moved, unless the site's board connects within `MOVE_DELAY` |
 //! | again after its card had moved | the original, and its successors are clones |
 
 use std::net::IpAddr;
