@@ -37,7 +37,6 @@ pub(crate) struct ScopeMember {
     pub(crate) tag: String,
     pub(crate) is_certified: bool,
     /// Whether the node has had its scope since before it enrolled. Its mesh has then never seen its earlier values.
-    #[cfg(feature = "coordination")]
     pub(crate) is_from_image: bool,
     /// The names in the certificate with which the node has started, from the current to the first.
     pub(crate) names: Vec<String>,
@@ -119,7 +118,6 @@ impl ScopeMember {
             directory: MirroredDirectory::new(Contact { id: me, addrs: Vec::new() }),
             me,
             is_certified: certified.is_some(),
-            #[cfg(feature = "coordination")]
             is_from_image: config.bootstrap.enrol_in_background,
             names: names.into_iter().map(String::from).collect(),
             saved_host_name: config.saved_scope_host_name(),
