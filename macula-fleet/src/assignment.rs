@@ -171,13 +171,11 @@ impl Record {
         self.users.binary_search(&entry.0).is_err() && self.removed_users.contains(&fingerprint(entry))
     }
 
-    /// Remembers the `present` users that an assignment removes. Those that were removed before are removed again.
+    /// Remembers the `present` users that an assignment removes.
     fn note_removals(&mut self, present: &[(String, String)], assignment: &Assignment) {
         for entry @ (user, _) in present.iter().filter(|(user, _)| !assignment.users.contains_key(user)) {
-            match (self.users.contains(user), self.removed_users.contains(&fingerprint(entry))) {
-                (true, false) => self.removed_users.push(fingerprint(entry)),
-                (false, true) => self.users.push(user.clone()),
-                _ => {}
+            if self.users.contains(user) && !self.removed_users.contains(&fingerprint(entry)) {
+                self.removed_users.push(fingerprint(entry));
             }
         }
         self.removed_users.drain(..self.removed_users.len().saturating_sub(REMOVED_USERS_MAX));
@@ -341,7 +339,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_files_passwords_count_and_a_removed_user_stays_removed() {
+    fn only_the_files_passwords_count_and_a_removed_user_is_reported_when_it_returns() {
         let users = |entries: &[(&str, &str)]| {
             Vec::from_iter(entries.iter().map(|(name, hash)| (name.to_string(), hash.to_string())))
         };
@@ -365,7 +363,7 @@ mod tests {
             assert_eq!(record.changed_user(&present).is_none(), is_current, "{present:?}");
         }
         record.note_removals(&earlier, &assignment);
-        assert_eq!(record.users, ["a", "b"], "the next attempt removes the user again");
+        assert_eq!(record.users, ["a"], "an attempt deletes no user that the site may have added");
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ use crate::store::{Entry, Ledger, TIMELINE_KEY};
 use crate::timeline::{
     ClockTrust, PLAUSIBLE_MIN, PeerClock, Reading, Recipient, TOLERANCE_MS, Timeline, WallClock, difference,
 };
+use crate::{DurableConfig, Visibility};
 
 /// Number of milliseconds by which a clock must change for its peers to follow.
 const STEP_MIN_MS: u64 = 10_000;
@@ -55,6 +56,8 @@ impl fmt::Debug for MeshClock<'_> {
 pub(crate) struct MessageClock {
     timer: Arc<dyn Clock>,
     wall: Option<Arc<dyn WallClock>>,
+    /// `None` on a node with a scope, to which no peer is subordinate.
+    sites: Option<Arc<dyn Visibility>>,
     /// Locked after the ledger.
     timeline: Mutex<Timeline>,
     /// Locked after the timeline.
@@ -91,7 +94,9 @@ impl PeerClocks {
 }
 
 impl MessageClock {
-    pub(crate) fn load(timer: Arc<dyn Clock>, wall: Option<Arc<dyn WallClock>>, ledger: &Ledger) -> Self {
+    pub(crate) fn load(timer: Arc<dyn Clock>, config: &DurableConfig, ledger: &Ledger) -> Self {
+        let wall = config.wall_clock.clone();
+        let sites = config.scope.is_none().then(|| config.visibility.clone());
         let trust = wall.as_ref().map_or(ClockTrust::Likely, |wall| wall.trust());
         let now = read(&*timer, wall.as_deref());
         let timeline = Timeline::new(ledger.timeline(), ledger.run(), now, trust);
@@ -100,7 +105,7 @@ impl MessageClock {
             was_trusted: timeline.reference(now.timer).is_some(),
             ..PeerClocks::default()
         };
-        Self { timer, wall, timeline: Mutex::new(timeline), peers: Mutex::new(peers) }
+        Self { timer, wall, sites, timeline: Mutex::new(timeline), peers: Mutex::new(peers) }
     }
 
     /// Returns the [`stored_at`](Entry::stored_at) of new entries, and logs what is needed to date them.
@@ -156,6 +161,7 @@ impl MessageClock {
 
     /// Compares clocks with a peer. `None` means that it does not trust its own.
     pub(crate) fn compare(&self, peer: NodeId, clock: Option<PeerClock>) {
+        let clock = clock.map(|it| it.subordinate(self.sites.as_ref().is_some_and(|sites| sites.is_site(&peer))));
         let (mut timeline, _) = self.advance();
         let mut peers = self.peers();
         let Some(clock) = clock else {

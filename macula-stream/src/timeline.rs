@@ -59,6 +59,8 @@ pub(crate) struct PeerClock {
     read_at: UnixMillis,
     /// Whether that is known to have been held up on its way.
     is_stale: bool,
+    /// Whether the peer is a site, and this node is none.
+    is_subordinate: bool,
 }
 
 /// The node for which an entry is dated.
@@ -170,6 +172,10 @@ impl Timeline {
         if !self.current.is_trusted && !peer.agrees_with(self.current) {
             self.current.correction = peer.low;
             self.current.is_confirmed = false;
+        }
+        // A site's clock is no better than a server's hardware clock that has gone back, so it only provides an estimate.
+        if peer.is_subordinate && self.trust == ClockTrust::Likely && !self.current.is_trusted {
+            return;
         }
         if peer.confirms(self.current) {
             self.current.is_confirmed = true;
@@ -300,12 +306,16 @@ impl PeerClock {
     pub(crate) fn new(timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> Self {
         let low = difference(theirs, timer);
         let high = low.saturating_add_unsigned(delay.as_millis() as u64);
-        Self { low, high, read_at: theirs, is_stale: false }
+        Self { low, high, read_at: theirs, is_stale: false, is_subordinate: false }
     }
 
     /// Like [`new`](Self::new), for the reply to a request that was sent `round_trip` ago.
     pub(crate) fn replied(timer: UnixMillis, theirs: UnixMillis, round_trip: Duration) -> Self {
         Self { is_stale: round_trip > CONFIRMATION_DELAY_MAX, ..Self::new(timer, theirs, round_trip) }
+    }
+
+    pub(crate) const fn subordinate(self, is_subordinate: bool) -> Self {
+        Self { is_subordinate, ..self }
     }
 
     /// Returns the milliseconds by which the peer's clock is at least and at most ahead of the timer.
@@ -434,6 +444,18 @@ mod tests {
         for (theirs, reference) in [(NOW + HOUR, None), (NOW, Some(UnixMillis(NOW)))] {
             meet(&mut timeline, NOW, theirs);
             assert_eq!(timeline.reference(UnixMillis(NOW)), reference);
+        }
+    }
+
+    #[test]
+    fn a_site_does_not_confirm_the_time_that_a_server_has_taken_from_it() {
+        let stored = start(NOW, Likely).take_change(UnixMillis(NOW), || true).unwrap();
+        let wall = NOW - HOUR;
+        let mut timeline = Timeline::new(&stored, 2, reading(wall, wall), Likely);
+        let site = PeerClock::new(UnixMillis(wall), UnixMillis(NOW + HOUR), Duration::ZERO).subordinate(true);
+        for _ in 0..2 {
+            timeline.compare(site);
+            assert_eq!(timeline.now(UnixMillis(wall)), PublicationTime::uncertain(UnixMillis(NOW + HOUR)));
         }
     }
 
