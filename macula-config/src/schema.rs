@@ -772,6 +772,14 @@ schema! {
         /// Filters for the topics whose messages and retained values the rest of the mesh may receive.
         export: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
 
+        /// Time for which exported messages are collected, so that they share their packets. A power cut loses the
+        /// QoS 0 messages that are waiting.
+        export_delay: Duration = duration(secs(0), secs(60)), Some("0s"), STARTUP;
+
+        /// Filters for the exported topics whose messages never wait for `export_delay`. Each takes the waiting ones
+        /// with it.
+        urgent: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
+
         /// Filters for the topics on which the rest of the mesh may publish to this scope.
         import: Vec<String> = list(rule::FILTER, 0, 64), Some(""), STARTUP;
 

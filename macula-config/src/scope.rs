@@ -48,6 +48,9 @@ impl Config {
         let mut rules = ScopeRules::default();
         rules.export = patterns(&section.export);
         rules.export.extend(filter::pattern("$fleet/#").ok().filter(|_| self.fleet.report));
+        rules.export_delay = section.export_delay;
+        rules.urgent = patterns(&section.urgent);
+        rules.urgent.extend(filter::pattern("$fleet/#").ok());
         rules.import = patterns(&section.import);
         rules.shared = patterns(&section.shared);
         let root = filter::topic(&section.prefix).map_err(|rule| invalid(self, "scope.prefix", &rule))?;

@@ -153,6 +153,8 @@ kinds! {
     TREE_LINK = 29;
     /// A batch of published messages that differ only in sequence number and payload.
     PUBLISH_SERIES = 30;
+    /// A compressed [`PUBLISH`](Self::PUBLISH) or [`PUBLISH_SERIES`](Self::PUBLISH_SERIES).
+    PUBLISH_DEFLATED = 31;
     /// The request that starts a call.
     CALL = 32;
     /// A call's reply or one part of a streamed response.

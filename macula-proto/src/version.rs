@@ -86,6 +86,8 @@ impl Capabilities {
     pub const SHARD_SURVEYS: Self = Self(512);
     /// The node takes a retained value from the message that sets it.
     pub const ATTACHED_VALUES: Self = Self(1024);
+    /// The node takes compressed messages, and messages that only carry an outbox entry or a retained value.
+    pub const UPLINK_MESSAGES: Self = Self(2048);
     /// All capabilities that this version supports.
     pub const CURRENT: Self = Self::DIRECTORY
         .with(Self::NUMBERED_CALLS)
@@ -97,7 +99,8 @@ impl Capabilities {
         .with(Self::LARGE_MESSAGES)
         .with(Self::DURABLE_AMENDMENTS)
         .with(Self::SHARD_SURVEYS)
-        .with(Self::ATTACHED_VALUES);
+        .with(Self::ATTACHED_VALUES)
+        .with(Self::UPLINK_MESSAGES);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -111,6 +111,7 @@
 mod bus;
 #[cfg(feature = "testing")]
 pub mod conformance;
+mod compression;
 mod core;
 mod deliver;
 mod deprecated;

@@ -300,6 +300,15 @@ pub(crate) struct SendOptions {
     pub(crate) skips_silent: bool,
     /// Whether some queue groups are served separately, so that no copy may be addressed to all groups of a node.
     pub(crate) omits_groups: bool,
+    /// Whether the message is sent within its scope first, and gets its attachments later.
+    pub(crate) defers_attachments: bool,
+}
+
+impl SendOptions {
+    /// Returns whether the publisher waits for the nodes beyond its scope, so that the message must not be collected.
+    pub(crate) const fn is_awaited(self) -> bool {
+        self.is_acknowledged && !self.skips_silent
+    }
 }
 
 impl From<PublishOptions> for SendOptions {
@@ -312,6 +321,7 @@ impl From<PublishOptions> for SendOptions {
             is_to_all: false,
             skips_silent: false,
             omits_groups: false,
+            defers_attachments: false,
         }
     }
 }

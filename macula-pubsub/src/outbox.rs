@@ -15,6 +15,12 @@ pub trait Outbox: Send + Sync + 'static {
     /// `peers`. Both lists are sorted. `time` is the time of publication that its frame states.
     fn attach(&self, index: u64, peers: &[NodeId], time: Option<PublicationTime>) -> Vec<(NodeId, Bytes)>;
 
+    /// Returns the nodes beyond a site's uplink that should get the entry at `index` in a message's frame, even if they have no
+    /// live subscriber.
+    fn uplink_recipients(&self, _index: u64) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// Stores a peer's message. Its acknowledgement waits briefly until `receipts` is dropped, in order to include them.
     fn store(&self, message: AttachedMessage<'_>, receipts: ReceiptSender);
 
@@ -43,6 +49,8 @@ pub struct AttachedMessage<'a> {
     pub outbox_position: &'a [u8],
     /// The time of publication that the frame states.
     pub time: Option<PublicationTime>,
+    /// Whether the frame asks for an acknowledgement, with which a prompt receipt travels at no cost.
+    pub is_answered: bool,
 }
 
 impl<'a> AttachedMessage<'a> {
@@ -53,6 +61,6 @@ impl<'a> AttachedMessage<'a> {
         topic: &'a Name,
         payload: &'a Payload,
     ) -> Self {
-        Self { publisher, attachment, topic, payload, is_retained: false, outbox_position: &[], time: None }
+        Self { publisher, attachment, topic, payload, is_retained: false, outbox_position: &[], time: None, is_answered: false }
     }
 }

@@ -286,6 +286,7 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             () = inner.trees.maintain_trees() => {}
             () = inner.retainer.maintain_legacy() => {}
         }
+        inner.uplink.flush();
         inner.trees.leave_trees();
         inner.core.local.close();
         inner.inbox.flush_acks();
@@ -454,6 +455,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             tokio::time::sleep(every).await;
             self.core.routes.sweep(self.core.clock.now(), self.core.config.cache_ttl, &self.core.metrics);
             self.recent.sweep();
+            self.uplink.sweep();
         }
     }
 }

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
 
 use macula_proto::patterns::{intersection, matches_plus};
 use macula_proto::spelling::push_level;
@@ -38,6 +39,10 @@ pub struct ScopeRules {
     pub import: Vec<Pattern>,
     /// The topics that do not belong to the scope, and have the same name everywhere.
     pub shared: Vec<Pattern>,
+    /// Time for which exported messages are collected, so that they share their packets. Zero by default.
+    pub export_delay: Duration,
+    /// The exported topics whose messages never wait, and take the waiting ones with them.
+    pub urgent: Vec<Pattern>,
 }
 
 /// The topics under one prefix, and the nodes among which they stay unless they are exported or imported.
@@ -258,6 +263,15 @@ impl Scope {
         self.may_cross(realm, topic, &self.rules.export)
     }
 
+    /// Returns the time for which a message on a mesh topic may wait before it leaves the scope.
+    pub fn export_delay(&self, realm: &Realm, topic: &Name) -> Duration {
+        let ScopeRules { export_delay, urgent, .. } = &self.rules;
+        let may_wait = !export_delay.is_zero()
+            && *realm == self.realm
+            && self.local_name(topic.as_str()).is_some_and(|local| !matches_any(urgent, local));
+        if may_wait { *export_delay } else { Duration::ZERO }
+    }
+
     /// Returns whether the members accept another node's message on a mesh topic.
     pub fn may_enter(&self, realm: &Realm, topic: &Name) -> bool {
         self.may_cross(realm, topic, &self.rules.import)
@@ -318,7 +332,7 @@ mod tests {
 
     fn van(export: &str, import: &str, shared: &str) -> Scope {
         let rule = |text: &str| vec![text.parse().unwrap()];
-        let rules = ScopeRules { export: rule(export), import: rule(import), shared: rule(shared) };
+        let rules = ScopeRules { export: rule(export), import: rule(import), shared: rule(shared), ..ScopeRules::default() };
         Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", rules).unwrap()
     }
 

@@ -7,6 +7,7 @@
 //!             ├ link.rs        lane and send queue of one peer
 //!             └ selective.rs   filters, trees, group.rs, acknowledged.rs, attachments.rs, traced.rs
 //!   scope_first.rs, uplink.rs  serve a scope at once, and the rest of the mesh in the background
+//!   ../compression.rs          compresses the frames that leave a scope
 //!   outdated.rs                peers that cannot receive long topics or large payloads
 //!   progress.rs, pause.rs      wait for queued copies and yield to the sending tasks
 //!   sequence.rs                holds a message back until earlier ones on other topics are sent

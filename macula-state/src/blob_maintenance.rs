@@ -89,6 +89,7 @@ impl<T: Transport> SharedState<T> {
             let mut replica = realm_state.replica.lock();
             (replica.referenced_blobs(self.inner.now()), replica.table.last_save())
         };
+        realm_state.delivered_blobs.lock().retain(|key| referenced.contains(&key) && !realm_state.blobs.contains(key));
         if !realm_state.blobs.spare(&referenced) {
             return;
         }

@@ -21,10 +21,11 @@ use futures_util::stream::FuturesUnordered;
 use macula_files::sys::DiskBytes;
 use macula_proto::{Name, NodeId, Realm};
 use macula_transport::Transport;
+use macula_transport::tasks::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::BlobRecord;
-use super::blob_store::BlobStore;
+use super::blob_store::{BlobRef, BlobStore};
 use super::blob_transfer::TransferError;
 use super::object::ObjectId;
 use super::sealed::{SEAL_TIMEOUT, Written};
@@ -108,6 +109,17 @@ impl<T: Transport> SharedState<T> {
             0 if self.is_site() => Ok(1),
             0 => Err(StateError::Copies { copies: 0, wanted: holders.len(), waited: SEAL_TIMEOUT }),
             stored => Ok(stored.min(replicas)),
+        }
+    }
+
+    /// Like [`on_sealed`](Self::on_sealed), for a value whose blob has arrived with it.
+    pub fn on_sealed_with_blob(&self, from: NodeId, realm: &Realm, name: &Name, value: Bytes, content: Bytes) {
+        let record = self.blob_record(name, value.clone()).filter(|it| it.blob.bytes == content.len());
+        self.on_sealed(from, realm, name, value);
+        if let (Some(record), Ok(realm_state)) = (record, self.realm_state(realm))
+            && realm_state.replica.lock().blobs.key_of(&record.id) == Some(record.key)
+        {
+            realm_state.delivered_blobs.lock().push(record.key, content);
         }
     }
 
@@ -245,6 +257,14 @@ impl<T: Transport> SharedState<T> {
         realm_state: &RealmState,
         record: &BlobRecord,
     ) -> Option<Bytes> {
+        let delivered = realm_state.delivered_blobs.lock().get(record.key);
+        if let Some(content) = delivered {
+            let blob = record.blob;
+            let verified = spawn_blocking(move || (BlobRef::of(&content) == blob).then_some(content)).await;
+            if let Ok(Some(content)) = verified {
+                return Some(content);
+            }
+        }
         if let Some(content) = self.download_blob(realm, realm_state, record).await {
             return Some(content);
         }

@@ -15,6 +15,11 @@ pub trait ScopeBoundary: Send + Sync + 'static {
     /// Returns patterns for all names that may cross the boundary, and for those that the scope shares with the mesh.
     fn patterns(&self) -> Vec<String>;
 
+    /// Returns whether the scope has no other member, not even an absent one.
+    fn is_alone(&self) -> bool {
+        false
+    }
+
     /// Returns whether the mesh gets the scope's value or tombstone.
     fn may_leave(&self, name: &Name, is_tombstone: bool) -> bool;
 

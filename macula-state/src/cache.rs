@@ -70,6 +70,10 @@ impl OfflineCache {
         self.is_enabled && (self.used.contains_key(id) || self.protected.try_add(bytes, bytes_max(table)))
     }
 
+    pub(crate) fn forget(&mut self, id: &ObjectId) {
+        self.used.remove(id);
+    }
+
     /// Returns whether an object is exempt from eviction.
     pub(super) fn holds(&self, id: &ObjectId) -> bool {
         self.is_enabled && self.used.contains_key(id)

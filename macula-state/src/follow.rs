@@ -44,6 +44,10 @@ const DOUBLINGS_MAX: u32 = 4;
 pub(super) const PRIVATE_DOUBLINGS_MAX: u32 = 9;
 pub(super) const REFRESH_INTERVAL_MAX: Duration = REFRESH_INTERVAL.saturating_mul(1 << PRIVATE_DOUBLINGS_MAX);
 
+/// The limit after a routine update of a sealed value: about an hour. Checking each reading of a device would cost as much as
+/// sending it.
+const ROUTINE_DOUBLINGS_MAX: u32 = 6;
+
 /// How long an unused object stays cached.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
@@ -219,9 +223,8 @@ impl Follows {
         if let Some(following) = self.get_mut(id) {
             following.saved_at.clear();
             following.save = None;
-            // Checking each reading of a device would cost half as much as sending it.
             let is_routine = id.kind == Kind::Sealed && following.acceptance == Acceptance::Presumed;
-            following.answers = if is_routine { following.answers.min(DOUBLINGS_MAX) } else { 0 };
+            following.answers = if is_routine { following.answers.min(ROUTINE_DOUBLINGS_MAX) } else { 0 };
             following.has_own_changes = true;
         }
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use macula_proto::UnixMillis;
+use macula_proto::{Name, UnixMillis};
 
 use super::actor::{Actor, mix};
 use super::authorship::BytesByAuthor;
-use super::codec::{DecodeError, Encode as _};
+use super::codec::{Decode as _, DecodeError, Encode as _};
 use super::edit::{Edit, EditError, shed};
 use super::object::{Delta, Joined, Object, ObjectId};
 use crate::content::{Content, DeltaPayload, Kind};
@@ -17,6 +17,7 @@ use crate::register::Register;
 use crate::row::Key;
 use crate::saved::{Head, SaveNumber, Saved};
 use crate::shard::{PARTS, SHARDS, Shard};
+use crate::stamp::Stamp;
 
 /// Size at which a write batch is cut off. The table is locked while a batch is being encoded.
 const SAVED_BYTES_MAX: usize = 4 << 20;
@@ -57,6 +58,8 @@ pub(crate) struct ObjectTable {
 
     /// The objects of each shard.
     objects: Vec<BTreeMap<ObjectId, ObjectEntry>>,
+    /// The encoded registers of the [packed](Self::pack) tombstones of each shard.
+    packed: Vec<BTreeMap<Name, Box<[u8]>>>,
     sums: [u64; SHARDS],
     bytes: usize,
     authors: BytesByAuthor,
@@ -74,6 +77,7 @@ impl ObjectTable {
         Self {
             bytes_max,
             objects,
+            packed: Shard::all().map(|_| BTreeMap::new()).collect(),
             sums: [0; SHARDS],
             bytes: 0,
             authors: BytesByAuthor::default(),
@@ -367,14 +371,54 @@ impl ObjectTable {
 
     /// Removes an object and queues its removal from the disk.
     pub(crate) fn forget(&mut self, id: &ObjectId) {
+        if self.remove(id).is_some() {
+            self.last_change += 1;
+            self.put_unsaved(id, self.last_change, true, []);
+        }
+    }
+
+    /// Reduces a sealed tombstone to its encoding, unless it has yet to be saved. It stays on the disk, but counts as absent
+    /// until it is [unpacked](Self::unpack).
+    pub(crate) fn pack(&mut self, id: &ObjectId) -> bool {
+        let register = self.register(id).filter(|_| !self.unsaved.contains_key(id));
+        let Some(encoded) = register.map(|register| Box::<[u8]>::from(&register.to_bytes()[..])) else {
+            return false;
+        };
+        self.remove(id);
+        self.bytes += encoded.len() + id.name.as_str().len();
+        self.packed[id.shard().index()].insert(id.name.clone(), encoded);
+        true
+    }
+
+    /// Reverses [`pack`](Self::pack). Returns whether the object was packed.
+    pub(crate) fn unpack(&mut self, id: &ObjectId) -> bool {
+        if id.kind != Kind::Sealed {
+            return false;
+        }
+        let Some(encoded) = self.packed[id.shard().index()].remove(&id.name) else { return false };
+        self.bytes -= encoded.len() + id.name.as_str().len();
+        unpacked(&encoded).map(|object| self.restore(id.clone(), object)).is_some()
+    }
+
+    /// Returns copies of a shard's packed tombstones.
+    pub(crate) fn packed_in(&self, shard: Shard) -> impl Iterator<Item = (ObjectId, Object)> {
+        self.packed[shard.index()].iter().filter_map(|(name, encoded)| {
+            Some((ObjectId { name: name.clone(), kind: Kind::Sealed }, unpacked(encoded)?))
+        })
+    }
+
+    fn remove(&mut self, id: &ObjectId) -> Option<ObjectEntry> {
         let shard = id.shard();
         self.attribute(shard, id, BytesByAuthor::subtract);
-        let Some(entry) = self.objects[shard.index()].remove(id) else { return };
+        let entry = self.objects[shard.index()].remove(id)?;
         self.sums[shard.index()] = self.sums[shard.index()].wrapping_sub(entry.digest);
         self.bytes -= entry.bytes;
         self.alive[shard.index()] -= usize::from(entry.is_alive);
-        self.last_change += 1;
-        self.put_unsaved(id, self.last_change, true, []);
+        Some(entry)
+    }
+
+    pub(crate) fn has_unsaved(&self) -> bool {
+        !self.queue.is_empty()
     }
 
     /// Returns the number of the latest change.
@@ -512,6 +556,11 @@ impl ObjectEntry {
     pub(crate) const fn digest(&self) -> u64 {
         self.digest
     }
+}
+
+fn unpacked(encoded: &[u8]) -> Option<Object> {
+    let register = Register::from_bytes(Bytes::copy_from_slice(encoded)).ok()?;
+    Some(Object::restore(Stamp::default(), Content::Register(register)))
 }
 
 fn entry_bytes(id: &ObjectId, object: &Object) -> usize {

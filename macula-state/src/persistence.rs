@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A write is synced at once if a caller or a peer waits for that. Otherwise, the writes of `SYNC_DELAY` share a
-//! sync, since each one costs at least a page.
+//! sync, since each one costs at least a page. A steady stream of such changes also shares one write, because a file system
+//! that sees a file change commits its own journal every few seconds.
 //!
 //! The handle of the write in progress is stored in the service rather than in the task, so that a restarted
 //! task can resume waiting for it.
@@ -39,6 +40,10 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 
 /// Time after which a write is synced although nothing waits for it.
 const SYNC_DELAY: Duration = Duration::from_secs(15);
+
+/// Number of writes that nothing waits for, after which changes are collected until the next sync. One is regained in each
+/// [`SYNC_DELAY`].
+const BURST_WRITES_MAX: u32 = 256;
 
 /// How long a caller waits for its change to reach the disk.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -94,6 +99,20 @@ pub(super) struct Saving {
     rewrite: Option<Rewrite>,
     /// When the oldest write that has not been synced was completed.
     unsynced_since: Option<Instant>,
+    /// The time at which all writes of a [burst](BURST_WRITES_MAX) have been regained.
+    rested_at: Option<Instant>,
+}
+
+impl Saving {
+    /// Accounts for changes that nothing waits for, and returns whether they should wait for the next sync.
+    fn collects(&mut self) -> bool {
+        let now = Instant::now();
+        let rested_at = self.rested_at.map_or(now, |at| at.max(now));
+        let is_steady = rested_at - now >= SYNC_DELAY * BURST_WRITES_MAX;
+        // Even collected changes count, so that only a pause ends the collection.
+        self.rested_at = Some((rested_at + SYNC_DELAY).min(now + SYNC_DELAY * (BURST_WRITES_MAX + 2)));
+        is_steady && self.unsynced_since.get_or_insert(now).elapsed() < SYNC_DELAY
+    }
 }
 
 /// A write in progress.
@@ -116,6 +135,8 @@ impl Rewrite {
         let skip = |(realm, realm_state): (&Realm, &RealmState)| {
             (realm.clone(), realm_state.replica.lock().table.skip_unsaved())
         };
+        // The new file must have the packed tombstones too.
+        realms.values().for_each(|realm_state| realm_state.replica.lock().stop_packing());
         let missing = realms.keys().map(|realm| (realm.clone(), None)).collect();
         Self { missing, until: realms.iter().map(skip).collect() }
     }
@@ -168,12 +189,23 @@ impl<T: Transport> SharedState<T> {
     pub(super) async fn save(&self) {
         loop {
             self.inner.to_save.notified().await;
+            if self.may_collect() && self.inner.saving.lock().await.collects() {
+                continue;
+            }
             let mut pause = BACKOFF.min;
             while !self.save_all().await {
                 sleep(pause).await;
                 pause = BACKOFF.after(pause);
             }
         }
+    }
+
+    /// Returns whether there are unsaved changes, and nothing waits for them.
+    fn may_collect(&self) -> bool {
+        let replicas = || self.inner.realms.values().map(|realm_state| realm_state.replica.lock());
+        self.inner.store.is_durable()
+            && replicas().any(|replica| replica.table.has_unsaved())
+            && !replicas().any(|replica| replica.saves.is_awaited())
     }
 
     /// Returns the space of deleted objects to the disk from time to time.
@@ -196,7 +228,7 @@ impl<T: Transport> SharedState<T> {
             return true;
         }
         let mut saving = inner.saving.lock().await;
-        let Saving { in_flight, rewrite, unsynced_since } = &mut *saving;
+        let Saving { in_flight, rewrite, unsynced_since, .. } = &mut *saving;
         if !self.retry_load().await {
             return false;
         }

@@ -73,6 +73,8 @@ pub(crate) struct Replica {
     pub(super) watch: Watch,
     /// The sealed registers that have changed, if the realm is on either side of a scope's boundary.
     pub(super) crossing: Option<Vec<ObjectId>>,
+    /// The tombstones that await [packing](ObjectTable::pack), if this is the realm of a scope without other members.
+    pub(super) to_pack: Option<BTreeSet<ObjectId>>,
     /// Whether values may reach other nodes, so that all are signed.
     pub(super) is_exposed: bool,
     /// Whether [exported](Self::export) values are saved in this realm too, where release 0.3.0 expects them.
@@ -115,6 +117,7 @@ impl Replica {
             cache: OfflineCache::default(),
             watch: Watch::default(),
             crossing: None,
+            to_pack: None,
             is_exposed: false,
             saves_exports: false,
             site_spares: Vec::new(),
@@ -141,6 +144,9 @@ impl Replica {
         self.wall_clock.has_old_data = true;
         self.wall_clock.note_stamp(object.stamp().unwrap_or(object.epoch()));
         self.table.restore(id.clone(), object);
+        if self.is_packable(&id) && self.table.pack(&id) {
+            return;
+        }
         self.cache.mark_restored(&self.table, self.now.clock, &id);
         if self.is_exposed && id.kind == Kind::Sealed {
             self.sign_stored(&id);
@@ -151,6 +157,39 @@ impl Replica {
         if !self.placement.of(id.shard()).is_empty() {
             self.follows.mark_unreplicated(&id);
             self.follows.keep_track(&mut self.peers, &self.placement, &self.table, self.now, &id);
+        }
+    }
+
+    pub(super) fn is_packable(&self, id: &ObjectId) -> bool {
+        self.to_pack.is_some() && id.kind == Kind::Sealed && self.table.register(id).is_some_and(Register::is_tombstone)
+    }
+
+    fn pack_later(&mut self, id: &ObjectId) {
+        if self.is_packable(id) {
+            self.to_pack.get_or_insert_default().insert(id.clone());
+        }
+    }
+
+    /// Makes a packed tombstone visible. Must precede each use of a sealed register by its name.
+    pub(super) fn unpack(&mut self, id: &ObjectId) {
+        if self.table.unpack(id) {
+            if self.is_exposed {
+                self.sign_stored(id);
+            }
+            self.pack_later(id);
+        }
+    }
+
+    pub(super) fn unpack_all(&mut self) {
+        for shard in Shard::all() {
+            let ids: Vec<ObjectId> = self.table.packed_in(shard).map(|(id, _)| id).collect();
+            ids.iter().for_each(|id| self.unpack(id));
+        }
+    }
+
+    pub(super) fn stop_packing(&mut self) {
+        if self.to_pack.take().is_some() {
+            self.unpack_all();
         }
     }
 
@@ -203,6 +242,7 @@ impl Replica {
         change: &Delta,
         copies: Option<Durability>,
     ) -> Result<LocalWrite, EditError> {
+        self.unpack(id);
         if !self.table.has_room(now, id, change) {
             return Err(EditError::Full { bytes_max: self.table.bytes_max });
         }
@@ -284,6 +324,7 @@ impl Replica {
     fn note(&mut self, id: &ObjectId) {
         self.changed.insert(id.clone());
         self.note_expiry(id);
+        self.pack_later(id);
         self.note_crossing(id);
         self.index_blob(id);
         self.has_long_names |= has_long_name(id);
@@ -359,6 +400,7 @@ impl Replica {
 
     /// Handles a message from a peer.
     pub(crate) fn on_message(&mut self, now: Now, from: NodeId, message: Message) {
+        self.stop_packing();
         let mut skips_sync = false;
         if let Some(peer) = self.peers.get_mut(&from) {
             peer.last_heard = now.clock;
@@ -459,6 +501,7 @@ impl Replica {
         change: &Delta,
         is_forwarded: bool,
     ) -> bool {
+        self.unpack(id);
         let horizon = self.horizon(now, id, change.register().map(Register::stamp));
         if let Some(register) = change.register()
             && register.stamp().is_ahead(horizon)
@@ -568,6 +611,7 @@ impl Replica {
         self.peers.set_time(now.clock);
         let changed = self.placement.update(members);
         if !self.placement.is_alone() || !self.site_spares.is_empty() {
+            self.stop_packing();
             self.expose();
         }
         for shard in &changed {

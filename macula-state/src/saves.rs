@@ -52,6 +52,11 @@ impl Saves {
         self.sync_wanted = self.sync_wanted.max(number);
     }
 
+    /// Returns whether a caller or a peer waits for a write.
+    pub(crate) const fn is_awaited(&self) -> bool {
+        self.is_sync_wanted() || !self.requests.is_empty()
+    }
+
     pub(crate) const fn is_sync_wanted(&self) -> bool {
         self.sync_wanted > self.saved
     }

@@ -9,6 +9,7 @@
 //! shares its bytes with the original and is not saved again, but passes anew at each start.
 
 mod dating;
+mod packing;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +52,7 @@ impl<T: Transport> SharedState<T> {
             sides.mesh.replica.lock().crossing = Some(Vec::new());
             sides.mesh.replica.lock().select(Selection::Matching(patterns));
         }
+        self.review_packing();
         self.review_authors();
     }
 
@@ -271,7 +273,9 @@ impl<T: Transport> SharedState<T> {
 impl RealmState {
     /// Returns a copy of a register, which is empty if this node lacks it.
     fn register(&self, id: &ObjectId) -> Register {
-        self.replica.lock().table.register(id).cloned().unwrap_or_default()
+        let mut replica = self.replica.lock();
+        replica.unpack(id);
+        replica.table.register(id).cloned().unwrap_or_default()
     }
 
     fn sealed_ids(&self) -> Vec<ObjectId> {

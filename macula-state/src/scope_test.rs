@@ -100,6 +100,10 @@ impl ScopeBoundary for Host {
         vec!["van.#".into()]
     }
 
+    fn is_alone(&self) -> bool {
+        true
+    }
+
     fn may_leave(&self, name: &Name, _: bool) -> bool {
         name.as_str().starts_with("van.")
     }
@@ -351,4 +355,27 @@ async fn the_previous_format_has_signatures_and_a_second_copy_of_exports() {
     state.use_current_format();
     site.write("van.door", "closed", None).await;
     assert_eq!(mesh_save(), after);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_packed_tombstone_still_outranks_older_values() {
+    let [server, site] = Node::pair(0);
+    site.go_online().await;
+    sleep(Duration::from_secs(70)).await;
+    site.write("van.job", "running", None).await;
+    let older = server.register("van.job");
+    site.write("van.job", "done", Some(0)).await;
+    let entries = || site.running.node.inner.realms.values().map(|it| it.replica.lock().table.len()).sum::<usize>();
+    assert_eq!((entries(), server.register("van.job").is_tombstone()), (0, true));
+
+    let id = sealed_id(&"van.job".parse().unwrap());
+    let replica = &server.running.node.realm_state(server.realm()).unwrap().replica;
+    // As after a restore of the server.
+    replica.lock().table.set_register(&id, older);
+    replica.lock().on_clock_set();
+    sleep(2 * SETTLED).await;
+    assert_eq!((entries(), server.register("van.job").is_tombstone()), (0, true));
+
+    site.write("van.job", "again", None).await;
+    assert_eq!([site.read("van.job"), server.read("van.job")], ["again!"; 2]);
 }

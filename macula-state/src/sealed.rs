@@ -293,8 +293,8 @@ impl<T: Transport> SharedState<T> {
         self.seal_everywhere(realm, name, value, written, !self.inner.defers_sealed_sync).await
     }
 
-    /// Like [`seal`](Self::seal), but does not wait for this node's disk. The value is written at once, and synced
-    /// with others within about 15 s.
+    /// Like [`seal`](Self::seal), but does not wait for this node's disk. The value is synced with others within about
+    /// 15 s. It is written at once, unless it belongs to a steady stream of such values.
     ///
     /// # Errors
     /// As for [`seal`](Self::seal). A failure of the disk is only reported if it is already known.
@@ -429,6 +429,7 @@ impl<T: Transport> SharedState<T> {
         let is_complete = realm_state.replica.lock().is_complete(id.shard());
         let _object = if is_complete { None } else { Some(self.open_any(realm, id.clone()).await?) };
         let mut replica = realm_state.replica.lock();
+        replica.unpack(&id);
         let Replica { cache, placement, table, .. } = &mut *replica;
         cache.mark_used(placement, table, self.inner.now().clock, &id);
         let value = replica.get(&id).and_then(|entry| own_value(&id, &entry.object));

@@ -1,5 +1,6 @@
 //! The shared state service, which connects one [`Replica`] per realm to the disk and the transport.
 
+use std::collections::BTreeSet;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
@@ -14,6 +15,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::{timeout, timeout_at};
 
+use super::blob_store::DeliveredBlobs;
 use super::blob_store::BlobStore;
 use super::blob_transfer::TransferLimits;
 use super::edit::{Edit, EditError, View, contains, exists, view};
@@ -218,6 +220,8 @@ pub(super) struct RealmState {
     /// Seconds for which some objects have been under-replicated.
     pub(super) under_replicated: AtomicU32,
     pub(super) blobs: Arc<BlobStore>,
+    /// The latest blobs that have arrived with their messages, until they are stored.
+    pub(super) delivered_blobs: Mutex<DeliveredBlobs>,
     /// Held while blobs are collected.
     pub(super) collecting: tokio::sync::Mutex<()>,
     /// Number of blobs that this node has repeatedly failed to fetch, or to copy to a holder.
@@ -253,6 +257,7 @@ impl<T: Transport> SharedState<T> {
             let mut replica =
                 Replica::new(me, realm.clone(), config.memory_max, seed.wrapping_add(number as u64));
             replica.set_standby(peers.is_standby(&realm));
+            replica.to_pack = peers.is_private(&realm).then(BTreeSet::new);
             let realm_state = RealmState {
                 replica: Mutex::new(replica),
                 watched: Mutex::default(),
@@ -265,6 +270,7 @@ impl<T: Transport> SharedState<T> {
                 failed_replicas: AtomicUsize::default(),
                 under_replicated: AtomicU32::default(),
                 blobs: Arc::new(BlobStore::open(store.blob_directory(&realm), blob_bytes_max)),
+                delivered_blobs: Mutex::default(),
                 collecting: tokio::sync::Mutex::default(),
                 under_replicated_blobs: AtomicUsize::default(),
             };
@@ -480,6 +486,7 @@ impl<T: Transport> SharedState<T> {
         }
         self.review_authors();
         self.date_own_writes();
+        self.pack_tombstones();
         self.prune_outdated();
         self.note_status();
         self.inner.ticked.notify_waiters();

@@ -7,8 +7,12 @@
 //!
 //! An attached entry belongs to an open stream, whose two ends have checked rights, room and clocks. The stream carries
 //! backlogs and retransmissions, and its receiver discards duplicates as usual.
+//!
+//! On a site's *uplink*, every message is attached, and pub/sub sends a frame for it even without a live subscriber. An entry for
+//! which nobody waits shares its receipt with those of the next seconds. It is not written at the site meanwhile, as long as
+//! the transport reports that the frames arrive, because the receiver syncs them within a second.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::store::{Entry, Offset, Reader, ReaderId};
+use crate::store::{Entry, Ledger, Offset, Reader, ReaderId};
 use crate::timeline::Recipient;
 
 /// Backlog up to which further entries are attached.
@@ -33,8 +37,20 @@ const ARRIVAL_BYTES: usize = 256;
 /// How long an entry waits for its live message, which may need a lookup or the sync of a retained value first.
 const RESERVATION_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// The same on an uplink, where a second copy costs more than the delay.
+const UPLINK_RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Time without a receipt after which an entry is sent again.
-pub(crate) const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Rate at which a slow uplink is expected to carry the entries that precede a receipt.
+const SLOW_BYTES_PER_SECOND: u64 = 8 * 1024;
+
+/// Maximum time for which the receipt of an entry is postponed if nobody waits for it.
+const RECEIPT_DELAY: Duration = Duration::from_secs(5);
+
+/// Size of the stored entries at which their receipt is no longer postponed.
+const UNRECEIPTED_BYTES_MAX: usize = BACKLOG_BYTES_MAX as usize / 4;
 
 /// The open streams that take attached entries, by peer. Both maps are locked after the ledger.
 #[derive(Default)]
@@ -50,6 +66,8 @@ pub(crate) struct OutgoingStream {
     pub(crate) reader: ReaderId,
     pub(crate) recipient: Recipient,
     pub(crate) opened_at: Instant,
+    /// Whether the stream leaves this node's scope, and its receiver takes plain messages.
+    pub(crate) is_uplink: bool,
     /// The entries that the forwarder leaves to their live messages, in order.
     pub(crate) reserved: VecDeque<Reservation>,
 }
@@ -60,6 +78,32 @@ pub(crate) struct Reservation {
     pub(crate) sent_at: Option<Instant>,
     /// The time at which the forwarder takes over.
     pub(crate) due: Instant,
+    pub(crate) urgency: Urgency,
+}
+
+/// The delays that a message allows on an uplink.
+#[derive(Clone, Copy)]
+pub(crate) struct Urgency {
+    pub(crate) is_acknowledged: bool,
+    /// Whether the publisher waits for the receipt.
+    pub(crate) is_awaited: bool,
+    /// Time for which pub/sub may collect the message.
+    pub(crate) export_delay: Duration,
+}
+
+impl OutgoingStream {
+    /// Records that the reserved entry `at` has been attached, while `queued_bytes` await a receipt.
+    pub(crate) fn mark_sent(&mut self, at: usize, queued_bytes: u64) {
+        let now = Instant::now();
+        let reservation = &mut self.reserved[at];
+        reservation.sent_at = Some(now + reservation.urgency.export_delay);
+        reservation.due = now + RETRANSMISSION_TIMEOUT;
+        if self.is_uplink {
+            let transfer = Duration::from_secs(queued_bytes / SLOW_BYTES_PER_SECOND);
+            let postponed = if reservation.urgency.is_awaited { Duration::ZERO } else { RECEIPT_DELAY };
+            reservation.due += reservation.urgency.export_delay + transfer + postponed;
+        }
+    }
 }
 
 /// The subscriber's end of a stream.
@@ -83,6 +127,37 @@ pub(crate) struct Arrival {
     pub(crate) entry: wire::DurableEntry,
     pub(crate) sent_ms: u64,
     pub(crate) receipts: ReceiptSender,
+    /// Whether the receipt must not be postponed.
+    pub(crate) is_awaited: bool,
+}
+
+/// The receipt for the arrivals that have been stored since the last one.
+pub(crate) struct PendingReceipt {
+    pub(crate) ordinal: u64,
+    /// The last one sends the receipt. The others delay the acknowledgements of their messages until then.
+    pub(crate) senders: Vec<ReceiptSender>,
+    pub(crate) due: Instant,
+    /// The time of the last arrival.
+    pub(crate) arrived_at: Instant,
+    pub(crate) is_postponed: bool,
+    bytes: usize,
+}
+
+impl PendingReceipt {
+    /// Extends the `previous` receipt, if there is one, by an arrival.
+    pub(crate) fn after(previous: Option<Self>, arrival: &Arrival) -> Self {
+        let now = Instant::now();
+        let (mut senders, due, bytes) =
+            previous.map_or((Vec::new(), now + RECEIPT_DELAY, 0), |it| (it.senders, it.due, it.bytes));
+        if due > now {
+            senders.clear();
+        }
+        senders.push(arrival.receipts.clone());
+        let bytes = bytes + arrival.entry.message.len();
+        let is_postponed = !arrival.is_awaited && bytes < UNRECEIPTED_BYTES_MAX;
+        let due = if is_postponed { due } else { now };
+        Self { ordinal: arrival.entry.ordinal, senders, due, arrived_at: now, is_postponed, bytes }
+    }
 }
 
 /// A guard that removes a stream from [`AttachedStreams`].
@@ -107,17 +182,51 @@ impl AttachedStreams {
     }
 
     /// Leaves a reader's newest entry to its live message, and returns whether that is possible.
-    pub(crate) fn reserve(&self, owner: &NodeId, id: ReaderId, reader: &Reader, entry: &Entry) -> bool {
+    pub(crate) fn reserve(&self, owner: &NodeId, id: ReaderId, reader: &Reader, entry: &Entry, urgency: Urgency) -> bool {
         let mut outgoing = self.outgoing.lock();
         let (Some(stream), Some(offset)) = (stream_of(&mut outgoing, owner, id), entry.offset(id)) else {
             return false;
         };
         let has_room = reader.queued_bytes() <= BACKLOG_BYTES_MAX + entry.message.len() as u64;
-        if has_room {
-            let due = Instant::now() + RESERVATION_TIMEOUT;
-            stream.reserved.push_back(Reservation { offset, stored_at: entry.stored_at, sent_at: None, due });
+        if !has_room || !(urgency.is_acknowledged || stream.is_uplink) {
+            return false;
         }
-        has_room
+        let (timeout, urgency) = match stream.is_uplink {
+            true => (UPLINK_RESERVATION_TIMEOUT, urgency),
+            false => (RESERVATION_TIMEOUT, Urgency { is_awaited: true, export_delay: Duration::ZERO, ..urgency }),
+        };
+        let due = Instant::now() + timeout;
+        stream.reserved.push_back(Reservation { offset, stored_at: entry.stored_at, sent_at: None, due, urgency });
+        true
+    }
+
+    /// Returns the readers with an uplink to a peer that `is_responsive`, unless their forwarders have entries to send.
+    pub(crate) fn in_transit(&self, ledger: &Ledger, is_responsive: &dyn Fn(&NodeId) -> bool) -> BTreeSet<ReaderId> {
+        let mut readers = BTreeSet::new();
+        let now = Instant::now();
+        for (peer, streams) in &*self.outgoing.lock() {
+            for stream in streams.iter().filter(|stream| stream.is_uplink && is_responsive(peer)) {
+                let Some(reader) = ledger.reader(stream.reader) else { continue };
+                let cursor = reader.progress.cursor.ordinal;
+                let pending = stream.reserved.iter().filter(|it| it.offset.ordinal > cursor && it.due > now);
+                if pending.count() as u64 == reader.queued_messages() {
+                    readers.insert(stream.reader);
+                }
+            }
+        }
+        readers
+    }
+
+    /// Cancels the reservations whose receipts may be postponed, and returns the readers that must then be forwarded.
+    pub(crate) fn expedite(&self) -> Vec<ReaderId> {
+        let mut readers = Vec::new();
+        for stream in self.outgoing.lock().values_mut().flatten() {
+            if stream.reserved.iter().any(|it| !it.urgency.is_awaited) {
+                stream.reserved.clear();
+                readers.push(stream.reader);
+            }
+        }
+        readers
     }
 
     /// Returns the time until which a forwarder has nothing to send, if all entries after the ordinal `sent` are reserved.

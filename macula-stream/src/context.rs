@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use macula_proto::{Access, Action, Clock, Events, Gate, Liveness, NodeId, Realm};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use crate::access::Authorizer;
 use crate::attached::AttachedStreams;
@@ -30,6 +30,8 @@ pub(crate) struct DeliveryContext {
     pub(crate) attached: AttachedStreams,
     /// Notified when messages are queued for a remote subscription that has no running forwarder.
     pub(crate) needs_forwarder: Notify,
+    /// Number of queries that wait for the captures to append what they have collected.
+    pub(crate) capture_queries: watch::Sender<usize>,
     pub(crate) metrics: DurableMetrics,
     pub(crate) events: Events,
 }

@@ -47,6 +47,7 @@ mod attached;
 mod backlog;
 mod boundary;
 mod clock;
+mod collecting;
 mod config;
 mod context;
 mod deprecated;

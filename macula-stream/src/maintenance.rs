@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use macula_proto::NodeId;
 use macula_proto::pacing::pause_after_scan;
 use macula_proto::report;
 use macula_transport::Transport;
@@ -76,6 +77,7 @@ impl Maintenance<'_> {
             let now = self.context.clock.unix();
             let with_gaps = self.context.store.ledger().report_gaps(now);
             with_gaps.into_iter().for_each(|reader| self.context.wake_forwarder(reader));
+            self.review_transit(gossip.transport());
             self.context.store.tick(now, tick.is_multiple_of(SYNC_TICKS));
             self.warn_of_drops(&mut warned, tick);
             if tick >= next_metrics_tick {
@@ -86,6 +88,12 @@ impl Maintenance<'_> {
             }
             sleep(TICK).await;
         }
+    }
+
+    fn review_transit(&self, transport: &impl Transport) {
+        let is_responsive = |peer: &NodeId| transport.is_connected(peer) && !transport.is_ack_late(peer);
+        let mut ledger = self.context.store.ledger();
+        ledger.in_transit = self.context.attached.in_transit(&ledger, &is_responsive);
     }
 
     /// Advances the idle times, and drops the backlogs that have expired. Returns the readers that are to be removed.

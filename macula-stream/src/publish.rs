@@ -13,6 +13,7 @@ use macula_pubsub::Group;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::attached::Urgency;
 use crate::boundary::Side;
 use crate::context::DeliveryContext;
 use crate::groups::{GroupBacklogs, message_id};
@@ -170,14 +171,21 @@ impl Recorder {
         }
         let (entry, series) = self.store_entry(&mut ledger, &plan, encoded, id_hash);
         let mut recorded = Recorded { is_repeated, dropped, ..Recorded::without_entry(self.context.clone()) };
-        if let Some(entry) = &entry {
-            self.announce_entry(&ledger, entry, message.is_acknowledged, &mut ordinals, &mut recorded);
-        }
+        let is_acknowledged = message.is_acknowledged;
+        let scope = self.context.matcher.boundary.0.as_ref().filter(|_| is_local_first || !is_acknowledged);
+        let export_delay = scope.map_or(Duration::ZERO, |it| it.export_delay(message.realm, message.topic));
         recorded.wait_max = match is_local_first {
+            true if !export_delay.is_zero() => Duration::ZERO,
             true if plan.readers.iter().any(|id| ledger.slow.contains(id)) => Duration::ZERO,
             true => PROMPT,
             false => CONFIRMATION_TIMEOUT,
         };
+        if let Some(entry) = &entry {
+            // Without a disk, the receipt is the only guarantee.
+            let is_awaited = is_acknowledged && (self.context.is_volatile || !recorded.wait_max.is_zero());
+            let urgency = Urgency { is_acknowledged, is_awaited, export_delay };
+            self.announce_entry(&ledger, entry, urgency, &mut ordinals, &mut recorded);
+        }
         let run = ledger.run();
         drop(ledger);
         self.context.store.wake_writer();
@@ -322,7 +330,7 @@ impl Recorder {
         &self,
         ledger: &Ledger,
         entry: &Arc<Entry>,
-        is_acknowledged: bool,
+        urgency: Urgency,
         ordinals: &mut Vec<(NodeId, u64)>,
         recorded: &mut Recorded,
     ) {
@@ -339,10 +347,7 @@ impl Recorder {
                         // Zero makes the proxy wait for the durable copy.
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
-                    if is_acknowledged
-                        && is_next
-                        && self.context.attached.reserve(&owner, tag.reader, reader, entry)
-                    {
+                    if is_next && self.context.attached.reserve(&owner, tag.reader, reader, entry, urgency) {
                         recorded.index = entry.index;
                     }
                     self.context.wake_forwarder(tag.reader);

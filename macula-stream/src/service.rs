@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use crate::collecting;
 use crate::access::Authorizer;
 use crate::attached::AttachedStreams;
 use crate::boundary::{Boundary, Side};
@@ -111,6 +112,7 @@ impl<T: Transport> Durable<T> {
             store,
             matcher: Matcher::new(Boundary(config.scope)),
             attached: AttachedStreams::default(),
+            capture_queries: tokio::sync::watch::Sender::new(0),
             needs_forwarder: Notify::new(),
             metrics,
             events: Events::default(),
@@ -868,8 +870,15 @@ impl<T: Transport> Durable<T> {
 
     /// Waits up to `within` for the outbox to drain to all online nodes. Call this before shutting down.
     pub async fn flush(&self, within: Duration) {
+        let context = &self.parts.context;
+        context.attached.expedite().into_iter().for_each(|reader| context.wake_forwarder(reader));
         let is_drained = |ledger: &Ledger| (self.forwardable(ledger) == 0).then_some(());
         let _ = timeout(within, self.parts.context.store.wait_for(is_drained)).await;
+    }
+
+    /// Waits up to `within` until this node's running captures in `realm` have appended the messages that they have now.
+    pub async fn flush_captures(&self, realm: &Realm, within: Duration) {
+        let _ = timeout(within, collecting::flush_captures(&self.parts.context, realm)).await;
     }
 
     /// Like [`flush`](Self::flush), but gives up once the outbox has not shrunk for `stalled`.

@@ -15,7 +15,7 @@
 //!
 //! The log is synced only when a publisher or a peer waits for that, or when a backlog is a second old. If the
 //! subscribers answer promptly, the kernel decides when a write reaches the disk, and a message that is only for
-//! gateways is [not written at all](unlogged).
+//! gateways, or for the servers of a site, is [not written at all](unlogged).
 //!
 //! The log is not a redb table, because a B-tree rewrites several pages per commit, which wears out an SD
 //! card. Here a message costs its own size in writes.
@@ -134,6 +134,8 @@ impl Store {
             match local.definition.is_proxy() {
                 true if was_unlogged => {}
                 true => ledger.sync_soon(),
+                // The log skips the messages that it gets again.
+                false if local.is_capture() => ledger.sync_soon(),
                 false => self.has_acknowledgements.store(true, Relaxed),
             }
             self.wake_writer();
@@ -274,7 +276,9 @@ impl Store {
 
     /// Runs `work` while the files do not change. Blocks until the current write has finished.
     pub(crate) fn without_writes<R>(&self, work: impl FnOnce() -> R) -> R {
-        let _files = self.files.lock();
+        let mut files = self.files.lock();
+        // The caller relies on the files being only appended to.
+        files.release_preallocation();
         work()
     }
 

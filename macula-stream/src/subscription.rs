@@ -162,6 +162,13 @@ impl DurableSubscription {
         poll_fn(|context| self.poll_recv(context)).await
     }
 
+    /// Waits until `deadline`, or until [`Durable::flush_captures`](crate::Durable::flush_captures) is called.
+    #[doc(hidden)]
+    pub fn collect_until(&self, deadline: tokio::time::Instant) -> impl Future<Output = ()> + Send + use<> {
+        let context = self.context.clone();
+        async move { crate::collecting::collect_until(&context, deadline).await }
+    }
+
     fn cursor(&self) -> Option<Offset> {
         self.context.store.ledger().reader(self.acknowledgements.reader).map(|reader| reader.progress.cursor)
     }

@@ -130,6 +130,10 @@ impl Transport for AnyTransport {
         dispatch!(&self.0, inner => inner.silent_for(id))
     }
 
+    fn is_ack_late(&self, id: &NodeId) -> bool {
+        dispatch!(&self.0, inner => inner.is_ack_late(id))
+    }
+
     fn is_in_process(&self) -> bool {
         dispatch!(&self.0, inner => inner.is_in_process())
     }
@@ -308,6 +312,7 @@ trait DynTransport: Send + Sync {
     fn peers(&self) -> Vec<PeerInfo>;
     fn is_connected(&self, id: &NodeId) -> bool;
     fn silent_for(&self, id: &NodeId) -> Option<Duration>;
+    fn is_ack_late(&self, id: &NodeId) -> bool;
     fn is_in_process(&self) -> bool;
     fn hang_up(&self, id: &NodeId);
     fn hang_up_if_dead(&self, id: &NodeId);
@@ -353,6 +358,10 @@ impl<T: HangUp> DynTransport for Boxed<T> {
 
     fn silent_for(&self, id: &NodeId) -> Option<Duration> {
         self.0.silent_for(id)
+    }
+
+    fn is_ack_late(&self, id: &NodeId) -> bool {
+        self.0.is_ack_late(id)
     }
 
     fn is_in_process(&self) -> bool {

@@ -6,8 +6,12 @@ use macula_proto::limits::FRAME_BYTES_MAX;
 use macula_proto::{Frame, Part};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
 
 use crate::batch::FrameBatch;
+
+/// Size at which [deferred](LaneSender::try_send_by) frames are sent early, since they fill their packets.
+const DEFERRED_BYTES_MAX: usize = 32 * 1024;
 
 /// Identifies one lane of a connection. Frames on a lane stay in order, and lanes do not block each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -81,6 +85,8 @@ struct State {
     bytes: usize,
     /// Size of the queued frame that does not count towards the limit, or zero.
     exempt_bytes: usize,
+    /// The time until which the queued frames wait for further ones.
+    deferred_until: Option<Instant>,
     closed: bool,
 }
 
@@ -95,7 +101,7 @@ impl LaneSender {
             tokio::pin!(drained);
             // Register for the notification first, so that a concurrent drain is not missed.
             drained.as_mut().enable();
-            match self.push(Outgoing::Frame(frame)) {
+            match self.push(Outgoing::Frame(frame), None) {
                 Err(LaneError::Full(back)) => frame = back,
                 other => return other,
             }
@@ -108,7 +114,23 @@ impl LaneSender {
     /// # Errors
     /// [`LaneError::Full`] or [`LaneError::Closed`], each of which returns the unsent frame.
     pub fn try_send<'a>(&self, what: impl Into<Outgoing<'a>>) -> Result<(), LaneError> {
-        self.push(what.into())
+        self.push(what.into(), None)
+    }
+
+    /// Like [`try_send`](Self::try_send), but lets the frame wait until `deadline` in order to share a packet with others.
+    /// Any frame that is due takes the waiting ones with it.
+    ///
+    /// # Errors
+    /// As for [`try_send`](Self::try_send).
+    pub fn try_send_by(&self, frame: Frame, deadline: Instant) -> Result<(), LaneError> {
+        self.push(frame.into(), Some(deadline))
+    }
+
+    /// Sends the frames that [wait for others](Self::try_send_by).
+    pub fn flush(&self) {
+        if self.shared.state.lock().deferred_until.take().is_some() {
+            self.shared.filled.notify_one();
+        }
     }
 
     /// Returns whether the lane is closed.
@@ -123,6 +145,7 @@ impl LaneSender {
 
     /// Waits until the writer has taken the currently queued frames, or the lane is closed.
     pub async fn taken(&self) {
+        self.flush();
         let drained = self.shared.drained.notified();
         tokio::pin!(drained);
         // Register for the notification first, so that a concurrent drain is not missed.
@@ -136,7 +159,7 @@ impl LaneSender {
         }
     }
 
-    fn push(&self, what: Outgoing<'_>) -> Result<(), LaneError> {
+    fn push(&self, what: Outgoing<'_>, deadline: Option<Instant>) -> Result<(), LaneError> {
         let mut state = self.shared.state.lock();
         if state.closed {
             return Err(LaneError::Closed(what.into()));
@@ -146,16 +169,23 @@ impl LaneSender {
         if size > FRAME_BYTES_MAX && state.exempt_bytes == 0 {
             state.exempt_bytes = size;
         } else if bytes - state.exempt_bytes > self.shared.bytes_max && state.bytes > 0 {
+            drop(state);
+            self.flush();
             return Err(LaneError::Full(what.into()));
         }
         let was_empty = state.bytes == 0;
+        let before = state.deferred_until;
+        // `None`, which means at once, is the smallest value.
+        let until = if was_empty { deadline } else { before.min(deadline) };
+        let until = until.filter(|_| bytes < DEFERRED_BYTES_MAX);
+        state.deferred_until = until;
         state.bytes = bytes;
         match what {
             Outgoing::Part(part) => state.batch.push_part(&part),
             Outgoing::Frame(frame) => state.batch.push(frame),
         }
         drop(state);
-        if was_empty {
+        if was_empty || until != before {
             self.shared.filled.notify_one();
         }
         Ok(())
@@ -201,6 +231,12 @@ impl LaneQueue {
     /// Waits for frames, and takes all of them.
     pub(crate) async fn next(&mut self) -> FrameBatch {
         loop {
+            let deferred_until = self.shared.state.lock().deferred_until;
+            if let Some(until) = deferred_until
+                && Box::pin(timeout_at(until, self.shared.filled.notified())).await.is_ok()
+            {
+                continue;
+            }
             let batch = self.take_all();
             if !batch.is_empty() {
                 return batch;
@@ -215,6 +251,7 @@ impl LaneQueue {
         let taken = state.batch.take();
         state.bytes = 0;
         state.exempt_bytes = 0;
+        state.deferred_until = None;
         drop(state);
         if !taken.is_empty() {
             self.shared.drained.notify_waiters();

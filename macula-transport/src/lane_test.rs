@@ -48,3 +48,26 @@ async fn blocked_sender_resumes_when_drained_and_fails_when_closed() {
     drop(queue);
     assert_eq!(sender.send(frame(3)).await, Err(LaneError::Closed(frame(3))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn deferred_frames_wait_for_the_first_deadline_or_an_urgent_frame() {
+    use std::time::Duration;
+
+    let frame = |bytes| Frame::new(FrameKind::PUBLISH, &(), vec![0; bytes].into()).unwrap();
+    let after = |seconds| Instant::now() + Duration::from_secs(seconds);
+    let (lane, mut queue) = lane_queue(1 << 20);
+    for (second, waited) in [(Some((10, 20)), 10), (Some((DEFERRED_BYTES_MAX, 20)), 1), (None, 1)] {
+        let begun = Instant::now();
+        lane.try_send_by(frame(10), after(10)).unwrap();
+        let sending = async {
+            tokio::time::sleep_until(after(1)).await;
+            match second {
+                Some((bytes, seconds)) => lane.try_send_by(frame(bytes), after(seconds)).unwrap(),
+                None => lane.try_send(frame(10)).unwrap(),
+            }
+        };
+        let mut batch = Vec::new();
+        let (count, ()) = tokio::join!(queue.next_batch(&mut batch), sending);
+        assert_eq!((count, begun.elapsed().as_secs()), (2, waited));
+    }
+}

@@ -166,6 +166,11 @@ pub trait Transport: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Returns whether a connected peer's acknowledgement is a quarter of a second late. One lost packet can cause that.
+    fn is_ack_late(&self, id: &NodeId) -> bool {
+        self.silent_for(id).is_some()
+    }
+
     /// Returns whether all peers are in this process and the transport reads only tokio's clock.
     ///
     /// If so, higher layers measure leases on tokio's clock too, so that leases work with paused time.

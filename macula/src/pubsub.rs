@@ -250,7 +250,8 @@ impl Node {
                 Mode { time, ..Mode::default() },
                 exemption.as_ref(),
             )?;
-            Ok(with_recorded(pubsub.begin(realm, topic, payload, options)?, recorded))
+            let index = recorded.as_ref().map_or(0, |it| it.index);
+            Ok(with_recorded(pubsub.begin_stored(realm, topic, payload, options, index)?, recorded))
         })
     }
 

@@ -9,6 +9,7 @@ use macula_proto::{Events, Frame, FrameKind, NodeId, Realm};
 use macula_transport::{FairLimiter, ResetCode, StreamRx, StreamTx, Transport};
 use tokio_util::sync::CancellationToken;
 
+use crate::group::member::agent::LogQueryHook;
 use super::config::CoordinationConfig;
 use super::environment::CoordinationEnvironment;
 use super::error::{CoordinationError, Result};
@@ -93,6 +94,12 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
         let streams = FairLimiter::new(4_096, 256);
         let images = FairLimiter::new(2, 1);
         Self { inner: Arc::new(Inner { me, streams, images, realms, metrics, events }) }
+    }
+
+    /// Sets a function that is awaited before this node reads or describes a log, so that a capture can append the messages that it
+    /// has collected. Tails and consumers do not call it. Only the first call takes effect.
+    pub fn before_log_queries(&self, hook: &LogQueryHook) {
+        self.inner.realms.values().for_each(|client| _ = client.agent.before_log_queries.set(hook.clone()));
     }
 
     /// Returns the request metrics.
@@ -203,6 +210,7 @@ impl<T: Transport, S: LogStore> Coordination<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn logs(&self, realm: &Realm, after: Option<LogName>) -> Result<Vec<LogInfo>> {
+        self.client(realm)?.agent.prepare_log_query().await;
         Ok(self.client(realm)?.requester.query(Query::Logs(after), REQUEST_TIMEOUT).await?.logs)
     }
 

@@ -11,6 +11,12 @@ use crate::Finding;
 /// Daily writes above which a card is at risk. They make 1.8 TB a year, which a card multiplies if the writes are small.
 const DAILY_BYTES_MAX: u64 = 5_000_000_000;
 
+/// Daily writes of a file system that commits its journal every five seconds. The kernel attributes them to no process.
+const JOURNAL_BYTES_MAX: u64 = 400_000_000;
+
+/// Size of such a commit, in pages, which each page can cause while writes are rare.
+const JOURNAL_FACTOR: u64 = 4;
+
 /// Minimum length of the measurement, so that a single burst does not stand for the whole day.
 const PERIOD_MIN: Duration = Duration::from_mins(30);
 
@@ -24,7 +30,8 @@ pub fn card_wear(
 }
 
 fn excessive_writes(daily_bytes: &BTreeMap<&'static str, u64>, period: Duration) -> Option<HealthFinding> {
-    let total: u64 = daily_bytes.values().sum();
+    let written: u64 = daily_bytes.values().sum();
+    let total = written + JOURNAL_BYTES_MAX.min(written.saturating_mul(JOURNAL_FACTOR));
     if total <= DAILY_BYTES_MAX || period < PERIOD_MIN {
         return None;
     }
@@ -57,10 +64,11 @@ mod tests {
     fn sustained_writes_are_reported_with_their_main_purpose() {
         let daily = |sessions| BTreeMap::from([("sessions", sessions), ("state", 1_000_000_000)]);
         assert!(excessive_writes(&daily(3_000_000_000), PERIOD_MIN).is_none());
+        assert!(excessive_writes(&daily(3_700_000_000), PERIOD_MIN).is_some());
         assert!(excessive_writes(&daily(9_000_000_000), PERIOD_MIN / 2).is_none());
         assert_eq!(
             excessive_writes(&daily(9_000_000_000), PERIOD_MIN).unwrap().message,
-            "this node writes 10.0 GB a day, which wears out its card; 9.0 GB are for persistent sessions"
+            "this node writes 10.4 GB a day, which wears out its card; 9.0 GB are for persistent sessions"
         );
     }
 }

@@ -83,6 +83,7 @@ impl Coordination {
         has_part(realm: &Realm) -> bool;
         is_disk_full() -> bool;
         metrics() -> &GroupMetrics;
+        before_log_queries(hook: &Arc<dyn Fn(Realm) -> BoxFuture<'static, ()> + Send + Sync>) -> ();
         misses_group(realm: &Realm) -> bool;
         part_at_rest(realm: &Realm) -> Option<GroupStatus>;
         replace_absent_groups() -> bool;

@@ -435,13 +435,27 @@ pub struct Publish {
     /// as DurableMessage.time; only in an acknowledged message with `outbox_position` or `groups`
     #[prost(uint64, tag = "18")]
     pub time: u64,
-    /// an AttachedEntries, in place of a DURABLE_BATCH; only in an acknowledged message
+    /// an AttachedEntries, in place of a DURABLE_BATCH
     #[prost(bytes = "bytes", tag = "19")]
     pub attached_entries: ::prost::bytes::Bytes,
     /// The message's KeptValue.value, in place of a delta of shared state. Its Retained lacks fields 1 to 6 and 9, which are
     /// those of this message, with `retained` as the sequence number.
     #[prost(bytes = "bytes", tag = "20")]
     pub attached_value: ::prost::bytes::Bytes,
+    /// the frame only carries its attachments, and is not for live subscribers
+    #[prost(bool, tag = "21")]
+    pub is_carrier: bool,
+    /// a KeptValue that refers to the message's payload by its hash
+    #[prost(bytes = "bytes", tag = "22")]
+    pub attached_large_value: ::prost::bytes::Bytes,
+}
+/// PUBLISH_DEFLATED: the payload continues the lane's raw deflate stream with one whole frame. It ends with a sync flush,
+/// whose last four bytes are left out. An empty payload ends the stream.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deflated {
+    /// the payload starts a new stream
+    #[prost(bool, tag = "1")]
+    pub starts: bool,
 }
 /// The position of a message among its publisher's messages in one tree.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3105,6 +3119,9 @@ pub struct DurableStored {
     /// in the invitation: the random id by which attached entries name this stream; zero: none may
     #[prost(fixed32, tag = "5")]
     pub stream: u32,
+    /// in the invitation: the subscriber knows fields 3 and 4 of AttachedEntries
+    #[prost(bool, tag = "6")]
+    pub takes_plain: bool,
 }
 /// Publish.attached_entries: the entries that the message also is. As the payload of PUBLISHED: those that are on disk.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3115,6 +3132,12 @@ pub struct AttachedEntries {
     /// DurableEntry.sequence, in the run that DurableOpen names
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
+    /// the opposite of DurableMessage.is_acknowledged
+    #[prost(bool, tag = "3")]
+    pub is_plain: bool,
+    /// nobody waits for the acknowledgement, which may take 5 s
+    #[prost(bool, tag = "4")]
+    pub is_unawaited: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AttachedEntry {
@@ -3127,7 +3150,7 @@ pub struct AttachedEntry {
     /// DurableMessage.time; zero: Publish.time
     #[prost(uint64, tag = "3")]
     pub time: u64,
-    /// as in DurableBatch
+    /// as in DurableBatch; in an acknowledgement: the time for which it was postponed
     #[prost(uint64, tag = "4")]
     pub sent_ms: u64,
     /// in an acknowledgement: as the payload of DURABLE_STORED

@@ -52,7 +52,8 @@ pub(crate) struct Acks {
 struct PendingStore {
     acks: Arc<Acks>,
     publisher: NodeId,
-    number: AckNumber,
+    /// `None` if the message has no acknowledgement besides its receipts.
+    number: Option<AckNumber>,
 }
 
 #[derive(Debug, Default)]
@@ -118,27 +119,37 @@ impl Acks {
     /// the publisher's previous epoch.
     pub(crate) fn open(&self, publisher: NodeId, epoch: u64, number: AckNumber) -> bool {
         let mut publishers = self.publishers.lock();
+        let entry = self.entry_for(&mut publishers, publisher, epoch);
+        let Some(entry) = entry.filter(|entry| !entry.numbers.contains_key(&number)) else { return false };
+        entry.numbers.insert(number, None);
+        if entry.numbers.len() > REMEMBERED_MAX {
+            entry.numbers.pop_first();
+        }
+        true
+    }
+
+    /// Returns the entry for a publisher's epoch, or `None` if that has been superseded.
+    fn entry_for<'a>(
+        &self,
+        publishers: &'a mut BTreeMap<NodeId, PublisherAcks>,
+        publisher: NodeId,
+        epoch: u64,
+    ) -> Option<&'a mut PublisherAcks> {
         if publishers.len() >= PUBLISHERS_MAX && !publishers.contains_key(&publisher) {
             let oldest = publishers.iter().min_by_key(|(_, entry)| entry.last_active).map(|(id, _)| *id);
             oldest.and_then(|oldest| publishers.remove(&oldest));
         }
         let entry = publishers.entry(publisher).or_default();
         entry.last_active = self.last_active.fetch_add(1, Ordering::Relaxed);
-        if entry.superseded == Some(epoch)
-            || (entry.epoch == Some(epoch) && entry.numbers.contains_key(&number))
-        {
-            return false;
+        if entry.superseded == Some(epoch) {
+            return None;
         }
         if entry.epoch != Some(epoch) {
             entry.superseded = entry.epoch.replace(epoch);
             entry.numbers.clear();
             entry.unsent.clear();
         }
-        entry.numbers.insert(number, None);
-        if entry.numbers.len() > REMEMBERED_MAX {
-            entry.numbers.pop_first();
-        }
-        true
+        Some(entry)
     }
 
     /// Records the outcome of `number` and queues an acknowledgement. May be called from any thread.
@@ -174,9 +185,9 @@ impl Acks {
     }
 
     /// Delays the acknowledgement of `number` until the result is dropped.
-    pub(crate) fn begin_storing(self: &Arc<Self>, publisher: NodeId, number: AckNumber) -> ReceiptSender {
-        if let Some(entry) = self.publishers.lock().get_mut(&publisher) {
-            entry.storing.push_back(number);
+    pub(crate) fn begin_storing(self: &Arc<Self>, publisher: NodeId, epoch: u64, number: Option<AckNumber>) -> ReceiptSender {
+        if let Some(entry) = self.entry_for(&mut self.publishers.lock(), publisher, epoch) {
+            entry.storing.extend(number);
         }
         let storing = PendingStore { acks: self.clone(), publisher, number };
         Arc::new(move |receipt| storing.add(receipt))
@@ -265,10 +276,10 @@ impl Drop for PendingStore {
     fn drop(&mut self) {
         let mut publishers = self.acks.publishers.lock();
         let Some(entry) = publishers.get_mut(&self.publisher) else { return };
-        if let Some(at) = entry.storing.iter().position(|number| *number == self.number) {
+        if let Some(at) = entry.storing.iter().position(|number| Some(*number) == self.number) {
             entry.storing.remove(at);
         }
-        let is_complete = entry.numbers.get(&self.number) != Some(&None);
+        let is_complete = self.number.is_none_or(|number| entry.numbers.get(&number) != Some(&None));
         self.acks.schedule(self.publisher, entry, is_complete);
     }
 }
@@ -328,7 +339,7 @@ mod tests {
         };
         let [first, second] = [1, 2].map(|number| {
             acks.open(PUBLISHER, 7, AckNumber(number));
-            acks.begin_storing(PUBLISHER, AckNumber(number))
+            acks.begin_storing(PUBLISHER, 7, Some(AckNumber(number)))
         });
         acks.settle(PUBLISHER, 7, AckNumber(1), Outcome::Taken);
         assert_eq!(sent(), None);

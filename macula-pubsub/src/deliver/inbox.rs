@@ -119,7 +119,12 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         Incoming { content, number, .. }: &Incoming,
         entries: &Bytes,
         value: Bytes,
+        large_value: Bytes,
     ) {
+        if let Some(shared) = self.core.shared.get().filter(|_| !large_value.is_empty()) {
+            let Content { publisher, realm, topic, payload, .. } = content;
+            shared.values.receive_large(*publisher, realm, topic, large_value, payload.bytes.clone());
+        }
         if let Some(shared) = self.core.shared.get().filter(|_| !value.is_empty()) {
             match attached::restore(content, value) {
                 Some(value) => {
@@ -128,7 +133,7 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
                 None => self.core.metrics.refuse(RefuseReason::Malformed),
             }
         }
-        if let Some((outbox, number)) = self.core.outbox.get().zip(*number).filter(|_| !entries.is_empty()) {
+        if let Some(outbox) = self.core.outbox.get().filter(|_| !entries.is_empty()) {
             let message = AttachedMessage {
                 publisher: content.publisher,
                 attachment: entries,
@@ -137,8 +142,9 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
                 is_retained: content.retained_as > 0,
                 outbox_position: &content.outbox_position,
                 time: content.time,
+                is_answered: number.is_some(),
             };
-            outbox.store(message, self.acks.begin_storing(content.publisher, number));
+            outbox.store(message, self.acks.begin_storing(content.publisher, content.epoch, *number));
         }
     }
 

@@ -17,12 +17,20 @@ use macula_transport::{LaneMemory, Transport};
 use tokio::time::Instant;
 
 use super::acks::read;
+use crate::compression::Decompressor;
 use crate::deliver::alias::{CachedHeader, TopicAliases};
 use crate::deliver::audience::Delivery;
 use crate::deliver::receipt::Outcome;
 use crate::deliver::run::Run;
 use crate::metrics::RefuseReason;
 use crate::pubsub::{Inner, PubSub};
+
+/// The state that the frames of one incoming lane share.
+#[derive(Default)]
+struct LaneState {
+    aliases: TopicAliases,
+    decompressor: Decompressor,
+}
 
 impl<T: Transport, D: Directory> PubSub<T, D> {
     /// Like [`on_lane_frame_with`](Self::on_lane_frame_with), for peers that were not offered topic aliases.
@@ -40,7 +48,10 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         let inner = &self.inner;
         let taken = match frame.kind() {
             FrameKind::PUBLISH | FrameKind::PUBLISH_SERIES => {
-                inner.on_messages(from, frame, memory.of::<TopicAliases>()).await
+                inner.on_messages(from, frame, &mut memory.of::<LaneState>().aliases).await
+            }
+            FrameKind::PUBLISH_DEFLATED => {
+                Box::pin(inner.on_deflated(from, frame, memory.of::<LaneState>())).await
             }
             FrameKind::PUBLISHED => inner.on_acks(from, &frame),
             FrameKind::TREE_MESSAGE | FrameKind::TREE_HAVE | FrameKind::TREE_WANT | FrameKind::TREE_LINK => {
@@ -69,6 +80,21 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 }
 
 impl<T: Transport, D: Directory> Inner<T, D> {
+    async fn on_deflated(
+        self: &Arc<Self>,
+        from: NodeId,
+        frame: Frame,
+        lane: &mut LaneState,
+    ) -> Result<(), RefuseReason> {
+        if frame.payload().is_empty() {
+            lane.decompressor.reset();
+            return Ok(());
+        }
+        let is_message = |frame: &Frame| matches!(frame.kind(), FrameKind::PUBLISH | FrameKind::PUBLISH_SERIES);
+        let frame = lane.decompressor.decompress(&frame).filter(is_message).ok_or(RefuseReason::Malformed)?;
+        self.on_messages(from, frame, &mut lane.aliases).await
+    }
+
     async fn on_messages(
         self: &Arc<Self>,
         from: NodeId,
@@ -78,6 +104,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let mut header: wire::Publish = frame.header().map_err(|_| RefuseReason::Malformed)?;
         let entries = std::mem::take(&mut header.attached_entries);
         let value = std::mem::take(&mut header.attached_value);
+        let large_value = std::mem::take(&mut header.attached_large_value);
+        let is_carrier = header.is_carrier;
         let sequence = header.sequence;
         let is_series = frame.kind() == FrameKind::PUBLISH_SERIES;
         let mut other = None;
@@ -86,10 +114,13 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if is_series && (!cached.incoming.is_plain() || payload.len() > SERIES_BYTES_MAX) {
             return Err(RefuseReason::Malformed);
         }
-        if !is_series && (!entries.is_empty() || !value.is_empty()) {
+        if !is_series && (!entries.is_empty() || !value.is_empty() || !large_value.is_empty()) {
             cached.incoming.content.payload.bytes = payload.clone();
-            self.inbox.store_attachments(&cached.incoming, &entries, value);
+            self.inbox.store_attachments(&cached.incoming, &entries, value, large_value);
             cached.incoming.content.payload.bytes = Bytes::new();
+        }
+        if is_carrier {
+            return Ok(());
         }
         if let Err(reason) =
             cached.permit.check(&*self.core.gate, || self.core.check_incoming(&cached.incoming.content))

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use macula_proto::{decode, wire};
 use prost::Message as _;
 
+use super::large::digest_of;
 use crate::message::Content;
 
 /// Returns the attachment for the stored `value`, or `None` if that is not the value of `content`.
@@ -16,6 +17,11 @@ pub(crate) fn encode(content: &Content, value: &Bytes) -> Option<Bytes> {
     signed.body = rest.encode_to_vec().into();
     let attachment = Bytes::from(signed.encode_to_vec());
     (restore(content, attachment.clone())? == value).then_some(attachment)
+}
+
+/// Returns whether the stored `value` refers to a large payload with the size of that of `content`.
+pub(crate) fn is_large_value_of(content: &Content, value: &Bytes) -> bool {
+    digest_of(value).is_some_and(|digest| digest.bytes == content.payload.bytes.len())
 }
 
 /// Reverses [`encode`], without verifying the signature.

@@ -229,7 +229,8 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.context.turn.wait_for_topic(topic).await;
         let RetainOutcome { payload, number, holders } =
             inner.retainer.keep(realm, topic, payload, lifetime, self.context.defers_sync).await?;
-        let terms = SendOptions { retained_as: number, ..options.into() };
+        let outbox_index = self.context.outbox_index;
+        let terms = SendOptions { retained_as: number, outbox_index, ..options.into() };
         let published = inner.publish(inner.route(realm, topic), payload, terms, &self.context).await?;
         match holders {
             Ok(holders) => Ok(Retained { published, holders }),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use macula_dht::Directory;
 use macula_proto::erase::boxed;
-use macula_proto::{Frame, Name, NodeId, Realm};
+use macula_proto::{Name, NodeId, Realm};
 use macula_transport::{Target, Transport, deadline_after, deadline_in};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,7 +32,7 @@ use crate::metrics::AckOutcome;
 use crate::options::SendOptions;
 use crate::pubsub::{Inner, PubSub};
 use crate::send::group::{Member, Pick};
-use crate::send::link::Link;
+use crate::send::link::{Link, TimedFrame};
 use crate::send::progress::{Pending, Progress};
 use crate::{Group, MissHandler, Payload, PayloadError, PublishError, PublishOptions, SendContext};
 
@@ -224,7 +224,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     pub(crate) fn send_reliably(
         &self,
         link: &Arc<Link>,
-        frame: Frame,
+        frame: impl Into<TimedFrame>,
         number: AckNumber,
         terms: SendOptions,
     ) -> Result<UnackedCopy, NodeId> {

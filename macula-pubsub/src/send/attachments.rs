@@ -33,6 +33,11 @@ impl<'a> Attachments<'a> {
         Self { content, entries: Vec::new(), value }
     }
 
+    /// Returns the node that needs the retained value.
+    pub(super) fn value_recipient(&self) -> Option<NodeId> {
+        self.value.as_ref().map(|value| value.peer)
+    }
+
     /// Collects the attachments of the entry at `index` for `peers`. `time` is that of the message's header.
     pub(super) fn add_entries(&mut self, outbox: &dyn Outbox, index: u64, mut peers: Vec<NodeId>, time: u64) {
         peers.sort_unstable();
@@ -45,17 +50,24 @@ impl<'a> Attachments<'a> {
         let entries = self.entries.binary_search_by_key(&peer, |(node, _)| *node).ok();
         let value = self.value.as_mut().filter(|value| value.peer == peer && link.takes_attached_values());
         let attached_value = value.as_ref().and_then(|value| attached::encode(self.content, &value.bytes));
-        if entries.is_none() && attached_value.is_none() {
+        let large_value = value.as_ref().map(|value| value.bytes.clone()).filter(|value| {
+            attached_value.is_none()
+                && link.takes_uplink_messages()
+                && attached::is_large_value_of(self.content, value)
+        });
+        let has_value = attached_value.is_some() || large_value.is_some();
+        if entries.is_none() && !has_value {
             return None;
         }
         let header = wire::Publish {
             attached_entries: entries.map(|at| self.entries[at].1.clone()).unwrap_or_default(),
             attached_value: attached_value.unwrap_or_default(),
+            attached_large_value: large_value.unwrap_or_default(),
             ..header.clone()
         };
         let frame = Frame::new(FrameKind::PUBLISH, &header, self.content.payload.bytes.clone()).ok()?;
         if let Some(value) = value {
-            value.is_attached = !header.attached_value.is_empty();
+            value.is_attached = has_value;
         }
         Some(frame)
     }

@@ -18,7 +18,7 @@ pub struct SendContext {
     /// The value of [`Envelope::outbox_position`](crate::Envelope::outbox_position) for an acknowledged
     /// message.
     pub outbox_position: Bytes,
-    /// The index of an acknowledged message in the [`Outbox`](crate::Outbox), or 0 if it has nothing to attach.
+    /// The index of the message in the [`Outbox`](crate::Outbox), or 0 if it has nothing to attach.
     pub outbox_index: u64,
     /// The value of [`Envelope::time`](crate::Envelope::time) for an acknowledged message.
     pub time: Option<PublicationTime>,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_dht::Directory;
-use macula_proto::{Frame, SeriesBuilder};
+use macula_proto::SeriesBuilder;
 use macula_transport::Transport;
 
 use super::batch::{Batch, alias_header};
@@ -28,7 +28,7 @@ use crate::metrics::DropReason;
 use crate::options::SendOptions;
 use crate::pubsub::Inner;
 use crate::send::context::SendContext;
-use crate::send::link::{Link, Offered, PeerAlias};
+use crate::send::link::{Link, Offered, PeerAlias, TimedFrame};
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
 use crate::sizes::Sizes;
@@ -54,7 +54,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let bytes = payload.bytes.len();
         plan.load(order.last_sequence + 1, payload, terms);
         plan.local.renew(&self.core.local, &plan.content);
-        let progress = if plan.is_plain() && !terms.is_acknowledged {
+        let may_use_uplink = self.core.scope().is_some() && route.reaches_mesh();
+        let progress = if plan.is_plain() && !terms.is_acknowledged && !may_use_uplink {
             self.send_plain(plan, terms.options)
         } else {
             if let Some(context) = context {
@@ -181,7 +182,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    pub(crate) fn offer(&self, link: &Arc<Link>, frame: Frame, options: PublishOptions) -> Offered {
+    pub(crate) fn offer(&self, link: &Arc<Link>, frame: impl Into<TimedFrame>, options: PublishOptions) -> Offered {
         link.offer(frame, may_wait(options), &self.core.transport, &self.core.tasks)
     }
 

@@ -23,8 +23,10 @@ use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
+use tokio::time::Instant;
 
 use super::batch::{Batch, alias_header};
+use crate::compression::Compressor;
 use crate::deliver::alias::ALIASES_MAX;
 use crate::deliver::receipt::Outcome;
 use crate::message::AckNumber;
@@ -33,6 +35,9 @@ use crate::tasks::BackgroundTasks;
 
 /// Number of times that queue groups try a peer last after it was found unreachable.
 const BACKOFF_PICKS: u32 = 32;
+
+/// Time without a message after which an uplink releases its compressor.
+const COMPRESSOR_IDLE_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) struct Link {
@@ -65,6 +70,11 @@ struct State {
     is_outdated: bool,
     /// Whether it has [`Capabilities::ATTACHED_VALUES`].
     takes_values: bool,
+    /// Whether it has [`Capabilities::UPLINK_MESSAGES`].
+    takes_uplink_messages: bool,
+    /// The time of the last message, if the link leads out of this node's scope.
+    uplink_used_at: Option<Instant>,
+    compressor: Compressor,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     /// Frames to resend on each new connection until they are acknowledged or abandoned.
@@ -95,6 +105,18 @@ struct Unacked {
     was_sent: bool,
     /// Receives the result of the first send attempt, if the frame had to be queued.
     sent: Option<oneshot::Receiver<Sent>>,
+}
+
+/// A frame, and the time until which it may wait for others on an uplink.
+pub(crate) struct TimedFrame {
+    pub(crate) frame: Frame,
+    pub(crate) send_by: Option<Instant>,
+}
+
+impl From<Frame> for TimedFrame {
+    fn from(frame: Frame) -> Self {
+        Self { frame, send_by: None }
+    }
 }
 
 /// Result of sending a queued frame.
@@ -151,6 +173,9 @@ impl Link {
             numbers: None,
             is_outdated: false,
             takes_values: false,
+            takes_uplink_messages: false,
+            uplink_used_at: None,
+            compressor: Compressor::default(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             unacked: BTreeMap::new(),
@@ -175,6 +200,47 @@ impl Link {
     pub(crate) fn takes_attached_values(&self) -> bool {
         let state = self.state.lock();
         state.takes_values && state.lane.is_some() && !state.draining
+    }
+
+    /// Returns whether frames go straight to the lane of a peer with [`Capabilities::UPLINK_MESSAGES`].
+    pub(crate) fn takes_uplink_messages(&self) -> bool {
+        let state = self.state.lock();
+        state.takes_uplink_messages && state.has_open_lane() && !state.draining
+    }
+
+    /// Marks the link as one that leads out of this node's scope, so that its frames are compressed. Opens its lane.
+    pub(crate) fn use_as_uplink<T: Transport>(self: &Arc<Self>, transport: &T, tasks: &BackgroundTasks) {
+        let mut state = self.state.lock();
+        state.uplink_used_at = Some(Instant::now());
+        if state.has_open_lane() || state.draining || !transport.is_connected(&self.peer) {
+            return;
+        }
+        state.lane = None;
+        state.draining = true;
+        drop(state);
+        let link = self.clone();
+        let transport = transport.clone();
+        tasks.spawn(boxed(async move {
+            link.lane(&transport).await;
+            link.drain(transport).await;
+        }));
+    }
+
+    /// Releases the compressor of an idle uplink. Returns whether its lane is still open.
+    pub(crate) fn release_if_idle(&self) -> bool {
+        let mut state = self.state.lock();
+        if state.uplink_used_at.is_some_and(|at| at.elapsed() >= COMPRESSOR_IDLE_MAX)
+            && let Some(end) = state.compressor.reset()
+            && let Some(lane) = &state.lane
+        {
+            let _ = lane.try_send(end);
+        }
+        state.has_open_lane() || state.draining
+    }
+
+    /// Sends the frames that wait for others.
+    pub(crate) fn flush(&self) {
+        self.state.lock().lane.iter().for_each(LaneSender::flush);
     }
 
     /// Returns the number of bytes queued here and in the lane, or `None` if there is no lane.
@@ -246,16 +312,17 @@ impl Link {
     /// only if `may_wait` is set.
     pub(crate) fn offer<T: Transport>(
         self: &Arc<Self>,
-        frame: Frame,
+        frame: impl Into<TimedFrame>,
         may_wait: bool,
         transport: &T,
         tasks: &BackgroundTasks,
     ) -> Offered {
+        let TimedFrame { frame, send_by } = frame.into();
         let mut state = self.state.lock();
         if self.withholds(&state, &frame) {
             return Offered::Unsupported;
         }
-        let frame = match state.try_send(frame.into()) {
+        let frame = match state.try_send(frame.into(), send_by) {
             Attempt::Sent => return Offered::Sent,
             Attempt::Lost => return Offered::Full,
             Attempt::Back(frame) => frame,
@@ -287,11 +354,12 @@ impl Link {
     pub(crate) fn send_reliably<T: Transport>(
         self: &Arc<Self>,
         number: AckNumber,
-        frame: Frame,
+        frame: impl Into<TimedFrame>,
         may_refuse: bool,
         transport: &T,
         tasks: &BackgroundTasks,
     ) -> Option<oneshot::Receiver<Outcome>> {
+        let TimedFrame { frame, send_by } = frame.into();
         let mut state = self.state.lock();
         let (notify, outcome) = oneshot::channel();
         if self.withholds(&state, &frame) {
@@ -302,7 +370,7 @@ impl Link {
             return None;
         }
         state.unacked_bytes = bytes;
-        let (was_sent, sent) = match state.try_send(frame.clone().into()) {
+        let (was_sent, sent) = match state.try_send(frame.clone().into(), send_by) {
             Attempt::Sent => (true, None),
             Attempt::Lost => (false, None),
             Attempt::Back(frame) => (false, Some(state.wait(frame, Some(number)))),
@@ -332,8 +400,7 @@ impl Link {
     /// Reconnects if the lane is closed and frames are unacknowledged.
     pub(crate) fn resume<T: Transport>(self: &Arc<Self>, transport: &T, tasks: &BackgroundTasks) {
         let mut state = self.state.lock();
-        let stands = state.lane.as_ref().is_some_and(|lane| !lane.is_closed());
-        if stands || state.draining || state.unacked.is_empty() {
+        if state.has_open_lane() || state.draining || state.unacked.is_empty() {
             return;
         }
         state.lane = None;
@@ -445,6 +512,9 @@ impl Link {
                 let mut state = self.state.lock();
                 state.is_outdated = is_outdated;
                 state.takes_values = capabilities.contains(Capabilities::ATTACHED_VALUES);
+                state.takes_uplink_messages =
+                    capabilities.contains(Capabilities::UPLINK_MESSAGES.with(Capabilities::NUMBERED_TOPICS));
+                state.compressor.reset();
                 state.lane = Some(lane.clone());
                 state.lanes += 1;
                 state.numbers = capabilities.contains(Capabilities::NUMBERED_TOPICS).then_some(0);
@@ -526,7 +596,11 @@ impl Unacked {
 impl State {
     fn has_outdated_peer(&self) -> bool {
         // A closed lane says nothing about the peer, which may have been upgraded since.
-        self.is_outdated && self.lane.as_ref().is_some_and(|lane| !lane.is_closed())
+        self.is_outdated && self.has_open_lane()
+    }
+
+    fn has_open_lane(&self) -> bool {
+        self.lane.as_ref().is_some_and(|lane| !lane.is_closed())
     }
 
     /// Appends a frame to the send queue.
@@ -550,16 +624,23 @@ impl State {
 
     #[inline]
     fn sends(&mut self, what: Outgoing<'_>) -> bool {
-        matches!(self.try_send(what), Attempt::Sent)
+        matches!(self.try_send(what, None), Attempt::Sent)
     }
 
     /// Writes to the lane, unless earlier frames are still queued.
     #[inline]
-    fn try_send(&mut self, what: Outgoing<'_>) -> Attempt {
+    fn try_send(&mut self, what: Outgoing<'_>, send_by: Option<Instant>) -> Attempt {
         let Some(lane) = self.lane.as_ref().filter(|_| !self.draining) else {
             return Attempt::Back(what.into());
         };
-        match lane.try_send(what) {
+        let sent = match self.uplink_used_at {
+            None => lane.try_send(what),
+            Some(_) => {
+                let compressor = self.takes_uplink_messages.then_some(&mut self.compressor);
+                send_on_uplink(lane, compressor, TimedFrame { frame: what.into(), send_by })
+            }
+        };
+        match sent {
             Ok(()) => Attempt::Sent,
             Err(LaneError::Full(back)) => Attempt::Back(back),
             Err(LaneError::Closed(back)) => {
@@ -569,6 +650,24 @@ impl State {
             Err(_) => Attempt::Lost,
         }
     }
+}
+
+/// Sends a frame, in compressed form if possible. An error contains the original.
+fn send_on_uplink(
+    lane: &LaneSender,
+    mut compressor: Option<&mut Compressor>,
+    TimedFrame { frame, send_by }: TimedFrame,
+) -> Result<(), LaneError> {
+    let compressed = compressor.as_mut().and_then(|compressor| compressor.compress(&frame));
+    let outgoing = compressed.unwrap_or_else(|| frame.clone());
+    let sent = match send_by {
+        Some(deadline) => lane.try_send_by(outgoing, deadline),
+        None => lane.try_send(outgoing),
+    };
+    sent.map_err(|error| {
+        compressor.and_then(Compressor::reset);
+        if matches!(error, LaneError::Full(_)) { LaneError::Full(frame) } else { LaneError::Closed(frame) }
+    })
 }
 
 /// Opens a lane and returns it with the peer's capabilities.

@@ -75,6 +75,25 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         self.begin_on(&route, payload, options)
     }
 
+    /// Like [`begin`](Self::begin), for a message that the [`Outbox`](crate::Outbox) has at `outbox_index`.
+    ///
+    /// # Errors
+    /// See [`publish_with`](Self::publish_with).
+    pub fn begin_stored(
+        &self,
+        realm: &Realm,
+        topic: &Name,
+        payload: Payload,
+        options: PublishOptions,
+        outbox_index: u64,
+    ) -> Result<Sending<'_>, PublishError> {
+        if outbox_index == 0 {
+            return self.begin(realm, topic, payload, options);
+        }
+        let route = self.inner.route_for(realm, topic, &payload)?;
+        self.begin_with(&route, payload, SendOptions { outbox_index, ..options.into() })
+    }
+
     /// Like [`begin`](Self::begin), but takes the topic as a string. Recently used topics are not parsed
     /// again.
     ///
@@ -129,6 +148,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
         payload: Payload,
         options: PublishOptions,
     ) -> Result<Sending<'_>, PublishError> {
+        self.begin_with(route, payload, options.into())
+    }
+
+    fn begin_with(
+        &self,
+        route: &Arc<Route>,
+        payload: Payload,
+        terms: SendOptions,
+    ) -> Result<Sending<'_>, PublishError> {
         let inner = &self.inner;
         if route.is_complete()
             && inner.scope_to_serve_first(route, &self.context).is_none()
@@ -136,13 +164,13 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
             && let Some(mut order) = route.order()
         {
             let bytes = payload.bytes.len();
-            let progress = inner.dispatch(route, &mut order, payload, options.into(), None)?;
+            let progress = inner.dispatch(route, &mut order, payload, terms, None)?;
             self.context.turn.end();
             let plan = order.plan.as_deref_mut().expect("dispatching leaves a plan");
             inner.allow_repeats(route, plan);
-            return Ok(inner.paced(progress, options, bytes, &plan.remote.links));
+            return Ok(inner.paced(progress, terms.options, bytes, &plan.remote.links));
         }
-        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, options.into(), &self.context))))
+        Ok(Sending::Waits(Box::pin(inner.publish(route.clone(), payload, terms, &self.context))))
     }
 
     /// Returns the subscribers of a recently used topic that have been unresponsive for at least a second,

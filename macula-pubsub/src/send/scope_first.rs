@@ -76,6 +76,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         context.turn.wait().await;
         let prompt_by = Instant::now() + Scope::UPLINK_WAIT_MAX;
         let header_bytes: usize = payload.headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+        let delay = scope.export_delay(route.realm(), route.topic());
         let room = self.uplink.reserve(payload.bytes.len() + header_bytes);
         let (inside, outbound) = loop {
             let is_direct = room.is_some() && route.is_complete() && self.uplink.is_clear();
@@ -100,7 +101,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let is_dropped = room.is_none();
         let outside = outbound.zip(room).map(|(outbound, room)| {
             self.spawn_outside(
-                boxed(self.clone().send_outside(outbound, terms, context.clone(), misses.clone())),
+                boxed(self.clone().send_outside(outbound, terms, delay, context.clone(), misses.clone())),
                 room,
             )
         });
@@ -112,7 +113,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             misses.filter(|_| terms.is_acknowledged).inspect(Misses::report_unknown);
         }
         let Some(mut outside) = outside else { return Ok(result) };
-        let outside = match !self.uplink.is_lagging() && scope.has_prompt_uplink(&self.core.transport) {
+        let is_prompt = !self.uplink.is_lagging() && scope.has_prompt_uplink(&self.core.transport);
+        let outside = match is_prompt && (delay.is_zero() || !terms.is_acknowledged) {
             true => timeout_at(prompt_by, outside).await.ok().and_then(Result::ok),
             false => outside.try_recv().ok(),
         };
@@ -149,7 +151,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let members = plan.remote.subset(&|peer| scope.has_member(peer), &[]).without_trees();
         let local = Audience::of(&self.core.local, &content);
         let part = plan.part(content, members, local);
-        let progress = self.send_selective(&part, terms)?;
+        let progress = self.send_selective(&part, SendOptions { defers_attachments: true, ..terms })?;
         order.last_sequence += 1;
         self.count_published(route, part.content.payload.bytes.len());
         // A member of an older release lists its subscriptions to shared topics only in the mesh's directory.
@@ -187,6 +189,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         self: Arc<Self>,
         outbound: Outbound,
         terms: SendOptions,
+        delay: Duration,
         context: SendContext,
         misses: Option<Misses>,
     ) -> SendResult {
@@ -203,7 +206,7 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             misses.iter().for_each(Misses::report_unknown);
         }
         let picks = progress.pending.as_ref().map(|it| it.unserved.clone()).unwrap_or_default();
-        let mut result = self.complete(progress, terms, begun + ACK_TIMEOUT, None, &context).await;
+        let mut result = self.complete(progress, terms, begun + delay + ACK_TIMEOUT, None, &context).await;
         result.acknowledged.unresolved = unresolved;
         let Some(misses) = misses else { return result };
         for missed in &result.acknowledged.missed {

@@ -3,16 +3,19 @@
 //! ```text
 //!   plan ─▶ Copies ─┬─▶ one frame for all interested nodes that no tree covers
 //!                   ├─▶ one frame for each node chosen for queue groups
+//!                   ├─▶ one *carrier* frame for each node beyond the uplink that only stores the message
 //!                   ├─▶ one frame into each tree
 //!                   └─▶ queues of local subscribers
 //! ```
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_dht::Directory;
-use macula_proto::{Frame, FrameKind, NodeId};
+use macula_proto::{Contact, Frame, FrameKind, NodeId, wire};
 use macula_transport::Transport;
+use tokio::time::Instant;
 
 use crate::deliver::receipt::Tracker;
 use crate::fanout::Spread;
@@ -23,7 +26,7 @@ use crate::options::SendOptions;
 use crate::pubsub::Inner;
 use crate::send::attachments::Attachments;
 use crate::send::group::{Member, Pick};
-use crate::send::link::{Link, Offered};
+use crate::send::link::{Link, Offered, TimedFrame};
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
 use crate::{PayloadError, PublishOptions};
@@ -76,20 +79,31 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let frame = header.as_ref().map(encode).transpose()?;
         let picked = frames_for_groups(content, &copies, options)?;
 
-        let mut attachments = Attachments::new(content, self.core.shared.get().map(|shared| &*shared.values));
-        if let Some(outbox) = self.core.outbox.get().filter(|_| terms.outbox_index > 0) {
-            let peers = links.clone().map(|link| link.peer()).collect();
-            attachments.add_entries(
-                &**outbox,
-                terms.outbox_index,
-                peers,
-                header.as_ref().map_or(0, |it| it.time),
-            );
+        let store = self.core.shared.get().filter(|_| !terms.defers_attachments);
+        let mut attachments = Attachments::new(content, store.map(|shared| &*shared.values));
+        let outbox = self.core.outbox.get().filter(|_| terms.outbox_index > 0 && !terms.defers_attachments);
+        let mut peers: Vec<NodeId> = links.clone().map(|link| link.peer()).collect();
+        let mut wanting = outbox.map(|it| it.uplink_recipients(terms.outbox_index)).unwrap_or_default();
+        wanting.extend(attachments.value_recipient());
+        let carriers = self.carrier_links(wanting, &peers);
+        let carrier_header = carriers.first().map(|_| wire::Publish {
+            is_carrier: true,
+            ..content.to_wire(options.wait, &Scope::default(), None, Vec::new())
+        });
+        if let Some(outbox) = outbox {
+            peers.extend(carriers.iter().map(|link| link.peer()));
+            // Either header states the time if the message has one.
+            let time = header.as_ref().or(carrier_header.as_ref()).map_or(0, |it| it.time);
+            attachments.add_entries(&**outbox, terms.outbox_index, peers, time);
         }
+        let delay = self.export_delay(content, terms);
+        let send_by = (!delay.is_zero()).then(|| Instant::now() + delay);
         let mut progress = Progress::of(1);
         if let Some((header, frame)) = header.as_ref().zip(frame) {
             for link in links {
+                let send_by = if self.use_as_uplink(link) { send_by } else { None };
                 let frame = attachments.frame_for(link, header).unwrap_or_else(|| frame.clone());
+                let frame = TimedFrame { frame, send_by };
                 if let Some(number) = number {
                     let copy = self.send_reliably(link, frame, number, terms);
                     attachments.on_offered(link, copy.is_ok());
@@ -99,6 +113,14 @@ impl<T: Transport, D: Directory> Inner<T, D> {
                     attachments.on_offered(link, matches!(offered, Offered::Sent));
                     progress.add(offered, Vec::new());
                 }
+            }
+        }
+        for (link, header) in carriers.iter().zip(carrier_header.iter().cycle()) {
+            // The stores repeat whatever a full lane refuses.
+            if let Some(frame) = attachments.frame_for(link, header) {
+                let offered =
+                    link.offer(TimedFrame { frame, send_by }, false, &self.core.transport, &self.core.tasks);
+                attachments.on_offered(link, matches!(offered, Offered::Sent));
             }
         }
         for GroupFrame { link, picks, frame } in picked {
@@ -119,6 +141,31 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             progress.serve_later(copies.later, content);
         }
         Ok(progress)
+    }
+
+    /// Returns the time for which a message is collected before it leaves the node's scope.
+    pub(super) fn export_delay(&self, content: &Content, terms: SendOptions) -> Duration {
+        let scope = self.core.scope().filter(|_| !terms.is_awaited());
+        scope.map_or(Duration::ZERO, |scope| scope.export_delay(&content.realm, &content.topic))
+    }
+
+    /// Prepares a link for a message if it leads out of the node's scope, and returns whether it does.
+    pub(super) fn use_as_uplink(&self, link: &Arc<Link>) -> bool {
+        let is_uplink = self.core.scope().is_some_and(|scope| !scope.has_member(&link.peer()));
+        if is_uplink {
+            link.use_as_uplink(&self.core.transport, &self.core.tasks);
+            self.uplink.keep(link);
+        }
+        is_uplink
+    }
+
+    /// Returns the links to those `wanting` nodes that get no live copy, and can take a carrier.
+    fn carrier_links(&self, mut wanting: Vec<NodeId>, live: &[NodeId]) -> Vec<Arc<Link>> {
+        wanting.retain(|id| self.core.scope().is_some() && !live.contains(id));
+        wanting.sort_unstable();
+        wanting.dedup();
+        let links = wanting.into_iter().map(|id| self.core.routes.link(&Contact { id, addrs: Vec::new() }));
+        links.filter(|link| self.use_as_uplink(link) && link.takes_uplink_messages()).collect()
     }
 
     fn copies(&self, plan: &Plan, is_acknowledged: bool) -> Copies {

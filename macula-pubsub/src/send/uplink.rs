@@ -1,10 +1,12 @@
 //! Orders and bounds the messages that are on their way out of a scope.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use macula_proto::NodeId;
 use macula_transport::{PeerInfo, Transport};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -12,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::Scope;
+use crate::send::link::Link;
 
 /// Round-trip time from which local work does not wait for a node.
 pub(super) const DISTANT_RTT: Duration = Duration::from_millis(100);
@@ -35,6 +38,8 @@ pub(crate) struct Uplink {
     started: Instant,
     /// Abandons all messages.
     pub(crate) stop: CancellationToken,
+    /// The links in use, which keep their compressors whether or not a route refers to them.
+    links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
 }
 
 /// A message's position in the queue. Dropping it releases the next message.
@@ -63,7 +68,22 @@ impl Uplink {
             is_joining: watch::Sender::new(false),
             started: Instant::now(),
             stop: CancellationToken::new(),
+            links: Mutex::default(),
         }
+    }
+
+    pub(super) fn keep(&self, link: &Arc<Link>) {
+        self.links.lock().entry(link.peer()).or_insert_with(|| link.clone());
+    }
+
+    /// Releases the compressors of idle links, and the links without a connection.
+    pub(crate) fn sweep(&self) {
+        self.links.lock().retain(|_, link| link.release_if_idle());
+    }
+
+    /// Sends the messages that have been collected.
+    pub(crate) fn flush(&self) {
+        self.links.lock().values().for_each(|link| link.flush());
     }
 
     /// Reserves memory for a message, or returns `None` if there is too little.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use macula_proto::NodeId;
 
-use super::{Acceptance, EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, TOMBSTONE_RETENTION};
+use super::{Acceptance, EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, PRIVATE_DOUBLINGS_MAX, TOMBSTONE_RETENTION};
 use crate::anti_entropy::ShardSync;
 use crate::content::Kind;
 use crate::message::{FollowStatus, Message};
@@ -20,6 +20,7 @@ use crate::shard::{SHARDS, Shard};
 impl Replica {
     /// Marks an object as used, and follows it unless this node is one of its replicas.
     pub(crate) fn follow(&mut self, now: Now, id: &ObjectId) {
+        self.unpack(id);
         self.cache.mark_used(&self.placement, &self.table, now.clock, id);
         self.follows.keep_track(&mut self.peers, &self.placement, &self.table, now, id);
         if let Some(following) = self.follows.get_mut(id) {
@@ -29,6 +30,7 @@ impl Replica {
 
     /// Opens an object. This node receives its updates until it is closed.
     pub(crate) fn open(&mut self, now: Now, id: &ObjectId) {
+        self.unpack(id);
         self.table.open(id);
         self.note_expiry(id);
         self.follow(now, id);
@@ -131,6 +133,10 @@ impl Replica {
             // Local updates since the request may have been dropped from a full outbox.
             let is_same = is_same && following.digest == digest;
             following.has_own_changes &= !is_same;
+            // The watch reports whatever this node might miss.
+            if is_same && is_complete && self.watch.holds(&id) {
+                following.answers = PRIVATE_DOUBLINGS_MAX;
+            }
             following.note_answer(now.clock, following.has_own_changes && following.digest == digest);
             self.follows.unanswered.remove(&id);
             if is_same && !is_used {
@@ -143,7 +149,7 @@ impl Replica {
     }
 
     /// Returns whether the object is open locally or followed through this node.
-    fn is_used(&self, id: &ObjectId) -> bool {
+    pub(crate) fn is_used(&self, id: &ObjectId) -> bool {
         self.table.get(id).is_some_and(|entry| entry.opened > 0) || self.followers.contains_key(id)
     }
 
@@ -230,7 +236,15 @@ impl Replica {
                 trimmed.push(id.clone());
             }
         }
-        forgotten.iter().for_each(|id| self.evict(id));
+        for (id, object) in self.table.packed_in(shard) {
+            if self.is_collectable(now, &id, &object) {
+                forgotten.push(id);
+            }
+        }
+        for id in &forgotten {
+            self.table.unpack(id);
+            self.evict(id);
+        }
         trimmed.iter().for_each(|id| self.table.trim(id, now.unix));
         if !self.placement.is_mine(shard) {
             self.sweep_followed(now, shard);

@@ -79,7 +79,11 @@ impl Replica {
         let offered_max = if selection == Selection::OfReplicas { CACHED_OBJECTS_MAX } else { FOLLOWS_MAX };
         for prefix in selection.prefixes() {
             for (id, entry) in self.table.sealed_with_prefix(prefix) {
-                if offered.len() < offered_max && self.is_offered(&from, &selection, id) {
+                // A site packs its own tombstones, and does not want them back.
+                let is_own_tombstone = self.table.register(id).is_some_and(|register| {
+                    register.is_tombstone() && register.stamp().author() == Some(author(&from))
+                });
+                if offered.len() < offered_max && !is_own_tombstone && self.is_offered(&from, &selection, id) {
                     offered.push((id.clone(), entry.object.bytes() as u64));
                 }
             }

@@ -1,15 +1,15 @@
 //! Encodes and decodes [attached entries](crate::attached) for pub/sub.
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime, Realm, decode, wire};
 use macula_pubsub::{AttachedMessage, Outbox, ReceiptSender};
 use prost::Message as _;
-use tokio::time::Instant;
 
 use crate::Outgoing;
-use crate::attached::{Arrival, OutgoingStream, RETRANSMISSION_TIMEOUT, stream_of};
+use crate::attached::{Arrival, OutgoingStream, stream_of};
 use crate::context::DeliveryContext;
 use crate::message::{may_expire, time_of};
 use crate::position::split_series;
@@ -34,17 +34,18 @@ impl Outbox for Attacher {
         let ledger = context.store.ledger();
         let Some(entry) = ledger.recent_entry(index) else { return Vec::new() };
         let mut outgoing = context.attached.outgoing.lock();
-        let mut lists = vec![wire::AttachedEntries { entries: Vec::new(), sequence: index }; peers.len()];
-        let now = Instant::now();
+        let empty = wire::AttachedEntries { sequence: index, is_unawaited: true, ..Default::default() };
+        let mut lists = vec![empty; peers.len()];
         for tag in &entry.tags {
             let Some(owner) = ledger.remote_owner(tag.reader) else { continue };
             let Some(stream) = stream_of(&mut outgoing, &owner, tag.reader) else { continue };
             let Ok(at) = stream.reserved.binary_search_by_key(&index, |it| it.offset.index) else { continue };
-            let list = peers.binary_search(&owner).ok().map(|at| &mut lists[at].entries);
-            if let Some(list) = list.filter(|list| list.len() < ENTRIES_MAX) {
-                list.push(describe(&context, stream, entry, time));
-                stream.reserved[at].sent_at = Some(now);
-                stream.reserved[at].due = now + RETRANSMISSION_TIMEOUT;
+            let list = peers.binary_search(&owner).ok().map(|at| &mut lists[at]);
+            if let Some(list) = list.filter(|list| list.entries.len() < ENTRIES_MAX) {
+                list.entries.push(describe(&context, stream, entry, time));
+                list.is_plain = !stream.reserved[at].urgency.is_acknowledged;
+                list.is_unawaited &= !stream.reserved[at].urgency.is_awaited;
+                stream.mark_sent(at, ledger.reader(tag.reader).map_or(0, |reader| reader.queued_bytes()));
             } else if stream.reserved[at].sent_at.is_none() {
                 stream.reserved.remove(at);
                 context.wake_forwarder(tag.reader);
@@ -59,18 +60,29 @@ impl Outbox for Attacher {
         attachments
     }
 
+    fn uplink_recipients(&self, index: u64) -> Vec<NodeId> {
+        let Some(context) = self.0.upgrade().filter(|it| it.matcher.boundary.0.is_some()) else {
+            return Vec::new();
+        };
+        let is_waiting = |stream: &OutgoingStream| {
+            stream.is_uplink && stream.reserved.binary_search_by_key(&index, |it| it.offset.index).is_ok()
+        };
+        let outgoing = context.attached.outgoing.lock();
+        outgoing.iter().filter(|(_, streams)| streams.iter().any(is_waiting)).map(|(peer, _)| *peer).collect()
+    }
+
     fn store(&self, message: AttachedMessage<'_>, receipts: ReceiptSender) {
         let AttachedMessage {
-            publisher, attachment, topic, payload, is_retained, outbox_position, time, ..
+            publisher, attachment, topic, payload, is_retained, outbox_position, time, is_answered, ..
         } = message;
         let Some(context) = self.0.upgrade() else { return };
-        let wire::AttachedEntries { entries, sequence } = decode_or_count(&context, attachment.clone());
+        let wire::AttachedEntries { entries, sequence, is_plain, is_unawaited } = decode_or_count(&context, attachment.clone());
         let incoming = context.attached.incoming.lock();
         let Some(streams) = incoming.as_ref().and_then(|incoming| incoming.get(&publisher)) else { return };
         // The stream determines the realm, which is not encoded.
         let realm = &Realm::default();
         let outgoing =
-            Outgoing { realm, topic, payload, is_retained, is_acknowledged: true, exemption: None };
+            Outgoing { realm, topic, payload, is_retained, is_acknowledged: !is_plain, exemption: None };
         for attached in entries.iter().take(ENTRIES_MAX) {
             let Some(stream) = streams.iter().find(|stream| stream.id == attached.stream) else { continue };
             let (_, series) = split_series(outbox_position);
@@ -84,7 +96,7 @@ impl Outbox for Attacher {
                 message: encoded.into(),
                 ..Default::default()
             };
-            stream.push(Arrival { entry, sent_ms: attached.sent_ms, receipts: receipts.clone() });
+            stream.push(Arrival { entry, sent_ms: attached.sent_ms, receipts: receipts.clone(), is_awaited: is_answered || !is_unawaited });
         }
     }
 
@@ -129,7 +141,8 @@ fn release(context: &DeliveryContext, from: &NodeId, receipt: &wire::AttachedEnt
     }
     let at = stream.reserved.iter().position(|it| it.offset.ordinal == receipt.ordinal)?;
     let last = &stream.reserved[at];
-    ledger.record_latency(reader, last.sent_at?.elapsed());
+    let postponed = Duration::from_millis(receipt.sent_ms);
+    ledger.record_latency(reader, last.sent_at?.elapsed().saturating_sub(postponed));
     let offset = last.offset;
     let next_stored_at = stream.reserved.get(at + 1).unwrap_or(last).stored_at;
     drop((outgoing, ledger));

@@ -16,8 +16,8 @@ pub(super) const BATCH_BYTES: usize = 64 * 1024;
 const BATCH_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PAYLOAD_BYTES_MAX;
 /// Maximum number of entries accepted in a batch. The sender's byte limit keeps valid batches below this.
 const ENTRIES_MAX: usize = 4_096;
-/// Use the fastest compression level, since embedded boards have limited CPU.
-const DEFLATE_LEVEL: u8 = 1;
+/// The fastest level would make a backlog of readings 60 % larger.
+const DEFLATE_LEVEL: u8 = 6;
 
 pub(crate) struct Batch {
     bytes: Bytes,

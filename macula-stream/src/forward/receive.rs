@@ -11,13 +11,13 @@ use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::barrier::MARK_BYTES;
 use super::batch::Batch;
 use super::transit::TransitMeter;
 use super::{Forwarding, SessionError};
-use crate::attached::{Arrival, IncomingStream};
+use crate::attached::{IncomingStream, PendingReceipt};
 use crate::context::DeliveryContext;
 use crate::message::{Content, reduce_lifetime, topic_of};
 use crate::read_rights::ReadRights;
@@ -242,7 +242,7 @@ impl<'a> Receiver<'a> {
         let stream = self.attached.as_ref().filter(|_| batches == 0).map_or(0, |stream| stream.id);
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
-            &wire::DurableStored { batches, adoptions, unix_ms, stream, keeps_live_copies: false },
+            &wire::DurableStored { batches, adoptions, unix_ms, stream, keeps_live_copies: false, takes_plain: stream != 0 },
             tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
     }
@@ -288,27 +288,29 @@ impl<'a> Receiver<'a> {
     async fn store_attached(&self, invited: u64, mut transit: TransitMeter) -> Result<(), SessionError> {
         let Some(stream) = &self.attached else { return std::future::pending().await };
         let mut last_tally = None;
+        let mut pending: Option<PendingReceipt> = None;
         loop {
-            stream.changed().await;
+            match &pending {
+                Some(pending) => _ = timeout_at(pending.due, stream.changed()).await,
+                None => stream.changed().await,
+            }
             let mut entries = Vec::new();
-            let mut senders = Vec::new();
-            while let Some(Arrival { mut entry, sent_ms, receipts }) = stream.take_next() {
-                if sent_ms > 0 {
-                    reduce_lifetime(
-                        &mut entry.message,
-                        transit.measure(Duration::from_millis(sent_ms), Instant::now()),
-                    );
+            while let Some(mut arrival) = stream.take_next() {
+                if arrival.sent_ms > 0 {
+                    let delay = transit.measure(Duration::from_millis(arrival.sent_ms), Instant::now());
+                    reduce_lifetime(&mut arrival.entry.message, delay);
                 }
-                entries.push(wire::DurableEntry { run: self.open.run, ..entry });
-                senders.push(receipts);
+                pending = Some(PendingReceipt::after(pending, &arrival));
+                entries.push(wire::DurableEntry { run: self.open.run, ..arrival.entry });
             }
-            let Some((ordinal, send)) = entries.last().map(|it| it.ordinal).zip(senders.last()) else {
-                continue;
-            };
-            self.await_own_name(&entries).await;
-            if self.adoption_version() != invited || !self.store_entries(entries)? {
-                return Ok(());
+            if !entries.is_empty() {
+                self.await_own_name(&entries).await;
+                if self.adoption_version() != invited || !self.store_entries(entries)? {
+                    return Ok(());
+                }
             }
+            let Some(due) = pending.take_if(|it| it.due <= Instant::now()) else { continue };
+            let sent_ms = if due.is_postponed { due.arrived_at.elapsed().as_millis() as u64 } else { 0 };
             let tally = *self.tally.lock();
             let new_tally = tally.filter(|_| std::mem::replace(&mut last_tally, tally) != tally);
             self.context.store.sync().await?;
@@ -317,8 +319,9 @@ impl<'a> Receiver<'a> {
                 return Ok(());
             }
             let tally = new_tally.map(Tally::to_bytes).unwrap_or_default();
-            let receipt = wire::AttachedEntry { stream: stream.id, ordinal, tally, ..Default::default() };
-            send(&wire::AttachedEntries { entries: vec![receipt], sequence: 0 }.encode_to_vec());
+            let receipt = wire::AttachedEntry { stream: stream.id, ordinal: due.ordinal, tally, sent_ms, time: 0 };
+            let receipts = wire::AttachedEntries { entries: vec![receipt], ..Default::default() };
+            due.senders.last().inspect(|send| send(&receipts.encode_to_vec()));
         }
     }
 

@@ -50,6 +50,8 @@ const OPENING_DELAY_MAX: Duration = Duration::from_secs(2);
 const STALE_CLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which an unused stream is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The same on a site's uplink, where the first message of a stream may cross twice.
+const UPLINK_IDLE_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 /// Minimum age, in milliseconds, at which a batch is compressed. Newer batches are latency-sensitive live traffic.
 const BACKLOG_MILLIS: u64 = 1_000;
 
@@ -201,7 +203,7 @@ impl<T: Transport> Forwarder<T> {
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        let wire::DurableStored { unix_ms, stream: id, .. } = invitation.header()?;
+        let wire::DurableStored { unix_ms, stream: id, takes_plain, .. } = invitation.header()?;
         let clock = &self.context.message_clock;
         let theirs = clock.read_reply(unix_ms, route.opened_at.elapsed());
         route.recipient = Recipient::Peer(theirs);
@@ -224,8 +226,9 @@ impl<T: Transport> Forwarder<T> {
         }
 
         let Route { node, recipient, opened_at, .. } = *route;
-        let stream =
-            OutgoingStream { id, reader: self.reader, recipient, opened_at, reserved: VecDeque::new() };
+        let is_uplink = takes_plain && self.leaves_scope(route);
+        let reserved = VecDeque::new();
+        let stream = OutgoingStream { id, reader: self.reader, recipient, opened_at, is_uplink, reserved };
         let attaches = id != 0 && self.context.attached.incoming.lock().is_some();
         let registration = attaches.then(|| self.context.attached.open_outgoing(node, stream));
         let window = Mutex::default();
@@ -244,6 +247,11 @@ impl<T: Transport> Forwarder<T> {
         }
     }
 
+    fn leaves_scope(&self, route: &Route) -> bool {
+        let boundary = &self.context.matcher.boundary;
+        boundary.0.is_some() && boundary.side_of(&route.node) == Side::Mesh
+    }
+
     async fn send_batches(
         &self,
         route: &Route,
@@ -256,6 +264,7 @@ impl<T: Transport> Forwarder<T> {
         let mut runs = 0;
         let mut last_run = None;
         let clock_lead = self.context.message_clock.lead_of(&route.node);
+        let idle_timeout = if self.leaves_scope(route) { UPLINK_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
         while !draining.is_cancelled() {
             let has_room = window.lock().has_room();
             let reserved_until = route.reserved_until(&self.context);
@@ -284,7 +293,7 @@ impl<T: Transport> Forwarder<T> {
                 }
                 continue;
             }
-            let deadline = reserved_until.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT);
+            let deadline = reserved_until.unwrap_or_else(|| Instant::now() + idle_timeout);
             let woken = draining.run_until_cancelled(timeout_at(deadline, self.signal.notified())).await;
             if has_room && reserved_until.is_none() && matches!(woken, Some(Err(_))) {
                 break;
@@ -317,7 +326,8 @@ impl<T: Transport> Forwarder<T> {
         let sent = expires.then(|| route.opened_at.elapsed());
         let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
-        if self.context.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS {
+        let is_backlog = self.context.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS;
+        if is_backlog || (self.leaves_scope(route) && entries.len() > 1) {
             batch = self.context.store.blocking(|_| Ok(batch.deflate())).await?;
         }
         window.lock().push(InFlight {

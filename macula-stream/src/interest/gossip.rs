@@ -112,6 +112,10 @@ impl<T: Transport> Gossip<T> {
         &*self.sources.visibility
     }
 
+    pub(crate) const fn transport(&self) -> &T {
+        &self.transport
+    }
+
     pub(crate) fn has_peers(&self) -> bool {
         !self.state.peers.lock().is_empty()
     }

@@ -48,7 +48,9 @@ impl Ledger {
     pub(super) fn has_work(&self) -> bool {
         let has_obsolete =
             self.state.log_files.values().rev().skip(1).any(|log_file| log_file.ends.is_empty());
-        let has_changes = !self.buffer.writes.is_empty() || !self.changed.is_empty();
+        let has_changes = !self.buffer.writes.is_empty()
+            // Writing these cursors would also write the entries that are in transit. They wait for the next sync.
+            || !self.changed.is_subset(&self.in_transit);
         let is_wanted = self.wants_sync || self.wants_compaction || self.space.wants_check;
         has_changes || has_obsolete || is_wanted || self.failure.is_some()
     }
@@ -60,6 +62,9 @@ impl Ledger {
 
     /// Returns the pending work, if there is any.
     pub(super) fn next_commit(&mut self) -> Option<Commit> {
+        if !self.has_work() {
+            return None;
+        }
         // Don't log progress while writes are failing, or each retry would queue more records.
         if self.failure.is_none() {
             self.log_progress();
@@ -126,9 +131,11 @@ impl Ledger {
         self.ticks_until_sync = self.ticks_until_sync.map(|ticks| ticks.saturating_sub(1));
         let is_sync_due = self.ticks_until_sync.take_if(|ticks| *ticks == 0).is_some() || is_sync_due;
         let synced = self.buffer.synced.index;
-        let is_at_risk =
-            |reader: &Reader| reader.tail.index > synced && !reader.is_drained() && reader.is_overdue(now);
-        if self.failure.is_none() && (is_sync_due || self.state.readers.values().any(is_at_risk)) {
+        let is_at_risk = |(id, reader): (ReaderId, &Reader)| {
+            let is_due = reader.is_overdue(now) || (reader.destination.is_local() && reader.destination.is_capture());
+            reader.tail.index > synced && !reader.is_drained() && is_due && !self.in_transit.contains(&id)
+        };
+        if self.failure.is_none() && (is_sync_due || self.readers().any(is_at_risk)) {
             self.request_sync();
         }
     }

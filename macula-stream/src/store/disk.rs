@@ -35,6 +35,11 @@ pub(crate) trait Disk: Send + 'static {
 
     /// Returns the free space, or `None` if it is unlimited or unknown.
     fn free_bytes(&self) -> Option<u64>;
+
+    /// Returns whether a sync costs more if it has extended the file.
+    fn has_metadata_journal(&self) -> bool {
+        false
+    }
 }
 
 /// A file system directory, created lazily when the first file is written.
@@ -117,6 +122,10 @@ impl Disk for Directory {
 
     fn free_bytes(&self) -> Option<u64> {
         self.0.ancestors().find_map(|path| DiskSpace::of(path).ok())?.known_free_bytes()
+    }
+
+    fn has_metadata_journal(&self) -> bool {
+        true
     }
 }
 

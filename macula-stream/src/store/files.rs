@@ -14,6 +14,16 @@ use super::rescue::{RESERVE_BYTES, RESERVE_FILE, create_reserve, without_deliver
 /// Name under which a compacted log file is written before it replaces the original.
 pub(super) const STAGING_FILE: &str = "compacted.tmp";
 
+/// Number of zeros by which a file is extended in advance. A sync that extends a file also commits the file system's journal,
+/// which costs three more pages.
+const PREALLOCATED_BYTES: u64 = 64 * 1024;
+/// Unit in which the zeros are written. Linux caches larger writes in larger units, and each sync would count a whole one.
+const PAGE_BYTES: u64 = 4_096;
+/// Number of small syncs in a row from which a file is extended in advance.
+const SMALL_SYNCS_MIN: u8 = 8;
+/// Free space below which it is not.
+const PREALLOCATION_FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
+
 pub(super) struct Files {
     disk: Box<dyn Disk>,
     log_files: BTreeMap<u64, LogFileContent>,
@@ -44,6 +54,10 @@ struct Tail {
     readable: usize,
     /// Whether the file has been replaced since the directory was last synced.
     has_new_name: bool,
+    /// Length of the file if it ends with preallocated zeros.
+    allocated_bytes: u64,
+    /// Number of syncs in a row that were small compared with [`PREALLOCATED_BYTES`].
+    small_syncs: u8,
 }
 
 /// Cached file position of a reader, which avoids rescanning the log file on the next read.
@@ -117,8 +131,14 @@ impl Files {
             if is_last {
                 return Ok(());
             }
+            tail.release_preallocation(&*self.disk);
             self.tails.pop_front();
         }
+    }
+
+    /// Removes the zeros at the end of the last file.
+    pub(super) fn release_preallocation(&mut self) {
+        self.tails.iter_mut().for_each(|tail| tail.release_preallocation(&*self.disk));
     }
 
     /// Returns the free space on the disk, after creating the reserve if it is due.
@@ -167,6 +187,7 @@ impl Files {
 
     /// Marks the whole log as synced, so that recovery can distinguish corruption near the end from a torn write.
     pub(super) fn seal(&mut self) -> io::Result<()> {
+        self.release_preallocation();
         match self.tails.back_mut() {
             Some(tail) => {
                 tail.push_marker();
@@ -274,7 +295,7 @@ impl Files {
 
 impl Tail {
     const fn new(file: LogFileContent, synced_bytes: u64) -> Self {
-        Self { file, synced_bytes, unsynced: Vec::new(), written: 0, readable: 0, has_new_name: false }
+        Self { file, synced_bytes, unsynced: Vec::new(), written: 0, readable: 0, has_new_name: false, allocated_bytes: 0, small_syncs: 0 }
     }
 
     fn push(&mut self, record: &[u8]) {
@@ -302,12 +323,47 @@ impl Tail {
         self.written = self.unsynced.len();
         self.readable = self.written;
         if is_synced {
+            self.preallocate(disk, &name);
             disk.sync(&name)?;
             if is_new || self.has_new_name {
                 disk.sync_names()?;
             }
-            *self = Self::new(self.file, self.synced_bytes + self.unsynced.len() as u64);
+            let Self { allocated_bytes, small_syncs, .. } = *self;
+            *self = Self { allocated_bytes, small_syncs, ..Self::new(self.file, self.end()) };
         }
         Ok(())
+    }
+
+    const fn end(&self) -> u64 {
+        self.synced_bytes + self.unsynced.len() as u64
+    }
+
+    /// Appends zeros to a file that a small sync is about to extend. Scanners skip them.
+    fn preallocate(&mut self, disk: &dyn Disk, name: &str) {
+        let is_small = self.unsynced.len() as u64 <= PREALLOCATED_BYTES / 8;
+        self.small_syncs = if is_small { self.small_syncs.saturating_add(1) } else { 0 };
+        let mut position = self.end();
+        let is_useful = self.small_syncs >= SMALL_SYNCS_MIN && position > self.allocated_bytes;
+        if !is_useful
+            || !disk.has_metadata_journal()
+            || disk.free_bytes().is_some_and(|free| free < PREALLOCATION_FREE_BYTES_MIN)
+        {
+            return;
+        }
+        self.allocated_bytes = (position + PREALLOCATED_BYTES).next_multiple_of(PAGE_BYTES);
+        while position < self.allocated_bytes {
+            let bytes = PAGE_BYTES - position % PAGE_BYTES;
+            if disk.write(name, position, &[0; PAGE_BYTES as usize][..bytes as usize]).is_err() {
+                return;
+            }
+            position += bytes;
+        }
+    }
+
+    fn release_preallocation(&mut self, disk: &dyn Disk) {
+        self.small_syncs = 0;
+        if std::mem::take(&mut self.allocated_bytes) > self.end() {
+            let _ = disk.truncate(&self.file.name(), self.synced_bytes + self.readable as u64);
+        }
     }
 }

@@ -86,7 +86,9 @@ impl<'a> Scanner<'a> {
         while let Some(header) = self.peek(FRAME_HEADER_BYTES)? {
             let length = [header[0], header[1], header[2], header[3]];
             let frame_bytes = FRAME_HEADER_BYTES.saturating_add(u32::from_le_bytes(length) as usize);
-            if header[4..8] == file.checksum(&length)
+            // No record is empty, and the checksum would make preallocated zeros slow to skip.
+            if length != [0; 4]
+                && header[4..8] == file.checksum(&length)
                 && let Some(frame) = self.peek(frame_bytes)?
                 && let (header, record) = frame.split_at(FRAME_HEADER_BYTES)
                 && header[8..] == file.checksum(record)

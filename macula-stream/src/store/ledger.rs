@@ -72,6 +72,8 @@ pub(crate) struct Ledger {
     pub(super) changed: BTreeSet<ReaderId>,
     /// Readers whose node took longer than [`PROMPT`](super::PROMPT) for its last acknowledgement.
     pub(crate) slow: BTreeSet<ReaderId>,
+    /// Readers whose entries were [on their way](crate::attached) to a responsive node at the last tick.
+    pub(crate) in_transit: BTreeSet<ReaderId>,
     /// Each reader's ordinal before its first entry of this run.
     pub(crate) run_ordinals: BTreeMap<ReaderId, u64>,
     /// Peers that were restored from a backup, until their gaps have been [reported](Self::report_gaps).
@@ -125,6 +127,7 @@ impl Ledger {
             run,
             changed: BTreeSet::new(),
             slow: BTreeSet::new(),
+            in_transit: BTreeSet::new(),
             run_ordinals: BTreeMap::new(),
             restored_peers: BTreeSet::new(),
             wants_sync: false,
@@ -423,8 +426,9 @@ impl Ledger {
                 let before = tag.offset.ordinal.saturating_sub(entry.has_message().into());
                 self.run_ordinals.entry(tag.reader).or_insert(before);
             }
-            self.wants_sync |=
-                entry.origin.is_some() || self.state.readers[&tag.reader].destination.awaits_sync();
+            let destination = &self.state.readers[&tag.reader].destination;
+            // A capture collects its entries anyway, and the next tick syncs them.
+            self.wants_sync |= (entry.origin.is_some() || destination.awaits_sync()) && !destination.is_capture();
             self.shrink_backlog(tag.reader);
         }
         if let Some(closed_bytes) = self.space.closed_bytes.take() {

@@ -499,6 +499,10 @@ impl Destination {
         self.is_local() && !self.definition.is_proxy() && self.group.is_empty()
     }
 
+    pub(crate) fn is_capture(&self) -> bool {
+        self.definition.name.starts_with(crate::CAPTURE_PREFIX)
+    }
+
     /// Returns the subscribing node, or `None` for a local subscription.
     pub(crate) fn remote_owner(&self) -> Option<NodeId> {
         NodeId::try_from(self.owner.as_ref()).ok()

@@ -7,7 +7,6 @@ use macula_proto::NodeId;
 
 use super::ledger::Ledger;
 use super::record::{Origin, Reader, ReaderId, node_key};
-use crate::CAPTURE_PREFIX;
 
 /// Disk space per captured byte, at worst.
 const DISK_FACTOR: u64 = 4;
@@ -21,7 +20,7 @@ const NEGLIGIBLE_BYTES: u64 = 1 << 20;
 impl Reader {
     /// Counts a received message towards its publisher's share, if this is a capture.
     pub(super) fn charge(&mut self, origin: &Origin, bytes: usize) {
-        if self.destination.definition.name.starts_with(CAPTURE_PREFIX)
+        if self.destination.is_capture()
             && let Some(source) = self.sources.get_mut(&origin.source_key())
         {
             source.captured_bytes = source.captured_bytes.saturating_add(bytes as u64);

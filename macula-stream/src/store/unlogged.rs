@@ -1,6 +1,6 @@
-//! Keeps the newest entries for gateways out of the files, since most are acknowledged within a moment.
+//! Keeps the newest entries for gateways and for a site's servers out of the files, since most are soon acknowledged.
 //!
-//! The publisher of such an entry waits until it is acknowledged or synced, so a crash may lose it until then. Once all its
+//! A publisher that needs a guarantee waits until its entry is acknowledged or synced, so a crash may lose it until then. Once all its
 //! readers have passed it, the log needs only their positions, and only the latest. Any other record, and any sync, first
 //! writes those positions and the remaining entries. Every prefix of the log thus stays a consistent state.
 

@@ -32,6 +32,9 @@ use crate::batch::Count;
 use crate::transport::is_overdue;
 use crate::{CloseReason, Identity, LaneId, LaneSender, PeerInfo, TransportMetrics, lane_queue};
 
+/// Time beyond a round trip after which an acknowledgement is late.
+const ACK_LATENESS: Duration = Duration::from_millis(250);
+
 /// Maximum number of finished streams that are tracked until they are acknowledged. QUIC's stream limit
 /// normally keeps the number below this.
 const RETIRED_MAX: usize = 4_096;
@@ -306,10 +309,17 @@ impl Link {
 
     /// See [`Transport::silent_for`](crate::Transport::silent_for).
     pub(crate) fn silent_for(&self) -> Option<Duration> {
+        self.unacknowledged_for().filter(|waited| is_overdue(*waited, self.connection.rtt()))
+    }
+
+    pub(crate) fn is_ack_late(&self) -> bool {
+        self.unacknowledged_for().is_some_and(|waited| waited > self.connection.rtt() + ACK_LATENESS)
+    }
+
+    fn unacknowledged_for(&self) -> Option<Duration> {
         let pending_ack = *self.pending_ack.lock();
         let pending_ack = pending_ack.filter(|pending_ack| pending_ack.is_open(&self.connection))?;
-        let waited = self.clock.now().since(pending_ack.since);
-        is_overdue(waited, self.connection.rtt()).then_some(waited)
+        Some(self.clock.now().since(pending_ack.since))
     }
 
     pub(crate) fn half_opened(&self) {

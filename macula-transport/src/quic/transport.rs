@@ -285,6 +285,11 @@ impl Transport for QuicTransport {
         let link = self.inner.pool.lock().current(id)?;
         link.silent_for()
     }
+
+    fn is_ack_late(&self, id: &NodeId) -> bool {
+        let link = self.inner.pool.lock().current(id);
+        link.is_some_and(|link| link.is_ack_late())
+    }
 }
 
 impl fmt::Debug for QuicTransport {

@@ -349,7 +349,11 @@ impl Publisher {
             } else {
                 None
             };
-            Ok(with_recorded(self.inner.begin(payload, self.options)?, recorded))
+            let sending = match recorded.as_ref().map_or(0, |it| it.index) {
+                0 => self.inner.begin(payload, self.options),
+                index => self.recorder.pubsub.begin_stored(&self.realm, self.inner.topic(), payload, self.options, index),
+            };
+            Ok(with_recorded(sending?, recorded))
         })
     }
 

@@ -30,7 +30,9 @@ pub(super) fn retained(node: &Node, message: Publish) -> Answer<Retained> {
             let recorded = join_and_record(&inner, &message, None, recorded).await?;
             let Publish { topic, realm, payload, options, lifetime, mut context, .. } = message;
             let realm = realm.as_ref().unwrap_or(&inner.realm);
-            let pubsub = inner.core.pubsub.with_context(context.take());
+            let mut context = context.take();
+            context.outbox_index = recorded.as_ref().map_or(0, |it| it.index);
+            let pubsub = inner.core.pubsub.with_context(context);
             let mut retained = match lifetime {
                 Some(lifetime) => {
                     pubsub.publish_retained_for(realm, &topic, payload, options, lifetime).await?

@@ -40,13 +40,15 @@ pub struct Disk {
     before_next_sync: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
-/// The wear of a disk, without the file system's own metadata.
+/// The wear of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DiskUsage {
-    /// Bytes written, in whole pages. A page counts once between two syncs of its file.
+    /// Bytes of files written, in whole pages. A page counts once between two syncs of its file.
     pub bytes: u64,
     /// Number of syncs of files and directories.
     pub syncs: u64,
+    /// Number of those that also commit the file system's journal, because they change a length or a directory.
+    pub metadata_syncs: u64,
 }
 
 /// The fate of unsynced writes.
@@ -192,9 +194,11 @@ impl Disk {
     pub(crate) fn sync(&self, inode: u64) {
         let action = self.before_next_sync.lock().take();
         action.into_iter().for_each(|action| action());
-        let bytes = self.dirty.lock().remove(&inode).map_or(0, |file| file.changed_bytes());
+        let changed = self.dirty.lock().remove(&inode);
+        let has_same_length = |it: &SyncedContent| it.file.metadata().is_ok_and(|now| now.len() == it.length);
         let mut usage = self.synced.lock();
-        usage.bytes += bytes;
+        usage.bytes += changed.as_ref().map_or(0, SyncedContent::changed_bytes);
+        usage.metadata_syncs += u64::from(!changed.as_ref().is_some_and(has_same_length));
         usage.syncs += 1;
     }
 
@@ -278,7 +282,7 @@ mod tests {
         assert_eq!(sparse.write_all_at(&[3], PAGE_BYTES).unwrap_err().kind(), io::ErrorKind::StorageFull);
         reserve.set_len(0).unwrap();
         sparse.write_all_at(&[3], PAGE_BYTES).unwrap();
-        assert_eq!(disk.usage(), DiskUsage { bytes: 2 * PAGE_BYTES, syncs: 0 });
+        assert_eq!(disk.usage(), DiskUsage { bytes: 2 * PAGE_BYTES, syncs: 0, metadata_syncs: 0 });
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The bytes and syncs that a home's gateway writes in a day, counted under a paused clock.
 //!
 //! The home has 60 devices and 300 topics, and publishes five messages a second at random times. One persistent and one
-//! clean client subscribe to all of them. As a site, it exports half of its topics to a persistent client at its server.
+//! clean client subscribe to all of them. As a site, it exports half of its topics to a persistent client and to the history
+//! at its server. A sync that changes metadata is charged for it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,26 +30,31 @@ struct Workload {
     retains: bool,
     /// The time after which the persistent client acknowledges a message, or `None` if it is offline.
     delay_ms: Option<u64>,
+    round_trip_ms: u64,
     /// Length of the measurement, which has to include a fold of each journal that is in use.
     messages: u32,
     settings: &'static [(&'static str, &'static str)],
 }
 
-const PROMPT: Workload =
-    Workload { qos: 1, retains: false, delay_ms: Some(100), messages: 600, settings: &[] };
-const RETAINED: Workload = Workload { retains: true, messages: 3_000, ..PROMPT };
+/// Size of a commit of ext4's journal: a descriptor, an inode, a bitmap and a commit block.
+const METADATA_BYTES: u64 = 4 * 4_096;
 
-/// Each workload with its budget for a day.
-const BUDGETS: &[(Workload, DiskUsage)] = &[
-    (Workload { qos: 0, ..RETAINED }, DiskUsage { bytes: 150 * MB, syncs: 10_000 }),
-    (Workload { messages: 1_200, ..RETAINED }, DiskUsage { bytes: 1_200 * MB, syncs: 230_000 }),
-    (
-        Workload { settings: &[("state.defer_retained_sync", "true")], ..RETAINED },
-        DiskUsage { bytes: 150 * MB, syncs: 20_000 },
-    ),
-    (PROMPT, DiskUsage { bytes: 75 * MB, syncs: 10_000 }),
-    (Workload { delay_ms: Some(400), ..PROMPT }, DiskUsage { bytes: 6_000 * DAILY_MESSAGES, syncs: 450_000 }),
-    (Workload { delay_ms: None, ..PROMPT }, DiskUsage { bytes: 6_000 * DAILY_MESSAGES, syncs: 450_000 }),
+const PROMPT: Workload =
+    Workload { qos: 1, retains: false, delay_ms: Some(100), round_trip_ms: 40, messages: 600, settings: &[] };
+const RETAINED: Workload = Workload { retains: true, messages: 1_200, ..PROMPT };
+const PLAIN: Workload = Workload { qos: 0, messages: 3_000, ..RETAINED };
+
+/// Each workload with its budget for a day, in megabytes. Those with a long round trip only run as a site.
+const BUDGETS: &[(Workload, u64)] = &[
+    (PLAIN, 200),
+    (Workload { round_trip_ms: 600, ..PLAIN }, 200),
+    (RETAINED, 1_200),
+    (Workload { round_trip_ms: 300, ..RETAINED }, 2_200),
+    (Workload { qos: 2, messages: 600, ..RETAINED }, 7_000),
+    (Workload { settings: &[("state.defer_retained_sync", "true")], messages: 3_000, ..RETAINED }, 200),
+    (PROMPT, 100),
+    (Workload { delay_ms: Some(400), ..PROMPT }, 2_600),
+    (Workload { delay_ms: None, ..PROMPT }, 2_600),
 ];
 
 /// This is a single test, because a process runs only one simulation.
@@ -57,11 +63,12 @@ fn a_home_stays_within_its_budgets() {
     let exceeded = macula_simulated_os::run(1, async || {
         let mut exceeded = Vec::new();
         for (workload, budget) in BUDGETS {
-            for is_site in [false, true] {
-                let DiskUsage { bytes, syncs } = Box::pin(workload.daily_usage(is_site)).await;
-                let line = format!("{} MB in {syncs} syncs, site: {is_site}, {workload:?}", bytes / MB);
+            for is_site in [false, true].into_iter().filter(|it| *it || workload.round_trip_ms < 100) {
+                let DiskUsage { bytes, syncs, metadata_syncs } = Box::pin(workload.daily_usage(is_site)).await;
+                let megabytes = (bytes + metadata_syncs * METADATA_BYTES) / MB;
+                let line = format!("{megabytes} MB in {syncs} syncs, site: {is_site}, {workload:?}");
                 println!("{line}");
-                exceeded.extend((bytes > budget.bytes || syncs > budget.syncs).then_some(line));
+                exceeded.extend((megabytes > *budget).then_some(line));
             }
         }
         exceeded
@@ -77,7 +84,7 @@ impl Workload {
         let data_dir = directory.path().join("home");
         let disk = Disk::mount(&data_dir).expect("the data directory should be created");
         let mesh = TestMesh::default();
-        mesh.network().set_faults(Faults { latency: Duration::from_millis(20), ..Faults::lan() });
+        mesh.network().set_faults(Faults { latency: Duration::from_millis(self.round_trip_ms / 2), ..Faults::lan() });
         let mut builder = Node::builder().data_dir(data_dir);
         builder = self.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value));
         let mut gateways = Vec::new();
@@ -86,6 +93,8 @@ impl Workload {
             let server = mesh.gateway(Node::builder().data_dir(directory.path().join("server"))).await;
             let archive = subscribe(&server, client("archive").persistent(0), "sites/+/house/#").await;
             subscribers.push(receive(archive, total / 2, 0));
+            let history = server.node().log("readings").expect("a valid name");
+            history.capture("sites.#").await.expect("the capture should start");
             gateways.push(server);
             builder = builder
                 .set("scope.enabled", "true")
@@ -119,7 +128,11 @@ impl Workload {
             gateway.node().shutdown().await;
         }
         let daily = |count: u64| count * DAILY_MESSAGES / u64::from(self.messages);
-        DiskUsage { bytes: daily(after.bytes - before.bytes), syncs: daily(after.syncs - before.syncs) }
+        DiskUsage {
+            bytes: daily(after.bytes - before.bytes),
+            syncs: daily(after.syncs - before.syncs),
+            metadata_syncs: daily(after.metadata_syncs - before.metadata_syncs),
+        }
     }
 
     async fn publish(self, devices: &mut [Probe], messages: u32) {
@@ -129,11 +142,19 @@ impl Workload {
             let topic = number / 2 % TOPICS;
             let topic = text(&format!("house/{}/sensor{topic}", topic % 2));
             let id = if self.qos == 0 { Vec::new() } else { (number as u16 + 1).to_be_bytes().to_vec() };
-            let payload = format!("{:0PAYLOAD_BYTES$}", rand::random::<u64>()).into_bytes();
+            let (celsius, humidity) = rand::random::<(u8, u8)>();
+            let json = format!(r#"{{"battery":97,"humidity":{humidity},"linkquality":84,"temperature":{celsius}}}"#);
+            let payload = format!("{json:PAYLOAD_BYTES$}").into_bytes();
             let flags = self.qos << 1 | u8::from(self.retains && number % 2 == 0);
-            devices[(number % DEVICES) as usize].send(0x30 | flags, &[topic, id, payload].concat()).await;
+            let device = &mut devices[(number % DEVICES) as usize];
+            device.send(0x30 | flags, &[&topic[..], &id, &payload].concat()).await;
+            if self.qos == 2 {
+                assert_eq!(device.next().await[0], 0x50);
+                device.send(0x62, &id).await;
+                assert_eq!(device.next().await[0], 0x70);
+            }
         }
-        for number in (0..messages).filter(|_| self.qos > 0) {
+        for number in (0..messages).filter(|_| self.qos == 1) {
             assert_eq!(devices[(number % DEVICES) as usize].next().await[0], 0x40);
         }
     }

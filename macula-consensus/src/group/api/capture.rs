@@ -128,6 +128,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn capture_info(&self) -> Result<Option<CaptureInfo>> {
+        self.client.agent.prepare_log_query().await;
         Ok(self.describe().await?.capture)
     }
 }

@@ -224,6 +224,11 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn read(&self, from: LogOffset) -> Result<LogPage> {
+        self.client.agent.prepare_log_query().await;
+        self.read_appended(from).await
+    }
+
+    async fn read_appended(&self, from: LogOffset) -> Result<LogPage> {
         let query = Query::LogEntries { log: self.name.clone(), from };
         let QueryResult { logs, entries, .. } = self.client.requester.query(query, REQUEST_TIMEOUT).await?;
         Ok(LogPage { log: logs.into_iter().next(), entries })
@@ -240,6 +245,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
         times: Range<UnixMillis>,
         from: LogOffset,
     ) -> Result<HistoryPage> {
+        self.client.agent.prepare_log_query().await;
         let selection = Selection { pattern: pattern.to_owned(), times };
         let query = Query::History { log: self.name.clone(), from, selection: selection.clone() };
         let QueryResult { logs, mut entries, searched, .. } =
@@ -272,6 +278,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
     /// # Errors
     /// [`CoordinationError`] if the group does not respond.
     pub async fn info(&self) -> Result<Option<LogInfo>> {
+        self.client.agent.prepare_log_query().await;
         Ok(self.describe().await?.logs.into_iter().next())
     }
 
@@ -411,7 +418,7 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
         let (at, reading) = self.reading.get_or_insert_with(|| {
             let log = self.log.clone();
             let from = self.next;
-            (Instant::now(), AbortOnDropHandle::new(tokio::spawn(boxed(async move { log.read(from).await }))))
+            (Instant::now(), AbortOnDropHandle::new(tokio::spawn(boxed(async move { log.read_appended(from).await }))))
         });
         let at = *at;
         let read = reading.await;

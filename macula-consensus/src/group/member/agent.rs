@@ -55,9 +55,22 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
     pub(crate) guard: Arc<Guard>,
     pub(crate) reach: Reach,
     pub(crate) shares: SiteShares,
+    /// See [`Coordination::before_log_queries`](crate::Coordination::before_log_queries).
+    pub(crate) before_log_queries: std::sync::OnceLock<LogQueryHook>,
     pub(crate) presence: MeshPresence,
     pub(crate) metrics: GroupMetrics,
     pub(crate) events: Events,
+}
+
+/// A function whose result is awaited before a realm's logs are queried.
+pub(crate) type LogQueryHook = Arc<dyn Fn(Realm) -> macula_proto::erase::BoxFuture<'static, ()> + Send + Sync>;
+
+impl<T: Transport, S: LogStore> Agent<T, S> {
+    pub(crate) async fn prepare_log_query(&self) {
+        if let Some(hook) = self.before_log_queries.get() {
+            hook(self.realm.clone()).await;
+        }
+    }
 }
 
 /// The mutable part of an [`Agent`].
@@ -155,6 +168,7 @@ impl<T: Transport, S: LogStore> Agent<T, S> {
             writing: Default::default(),
             reach: Reach::default(),
             shares: SiteShares::default(),
+            before_log_queries: std::sync::OnceLock::new(),
             presence: MeshPresence::default(),
             metrics,
             events,

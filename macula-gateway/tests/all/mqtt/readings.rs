@@ -1,64 +1,158 @@
-//! The traffic that a scoped site's readings cause on its uplink.
+//! The traffic that a scoped site's readings cause on its uplink, with a history at the server.
 
-use tokio::time::sleep;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::time::{Instant, sleep};
 
 use super::outages::{MINUTE, SECOND, clean, persistent};
 use super::probe::{Probe, block, text};
 use super::sites::Fleet;
 
 const TOPICS: u64 = 150;
-const READINGS: u64 = 4 * TOPICS;
+const READINGS: u64 = 2 * TOPICS;
 
-/// Each QoS with twice the IP bytes per reading of mosquitto's bridge with TLS.
-const BUDGETS: [(u8, u64); 2] = [(0, 524), (1, 680)];
+/// The IP bytes of such a reading on mosquitto's bridge with TLS, by QoS.
+const BRIDGE_BYTES: [u64; 2] = [280, 355];
+
+const VAN: [(&str, &str); 3] = [("scope.enabled", "true"), ("scope.name", "van"), ("scope.export", "home/#")];
 
 fn payload(number: u64) -> Vec<u8> {
-    format!("{number:0100}").into_bytes()
+    let [humidity, link, pressure, celsius] = [37, 11, 53, 71].map(|factor| number * factor % 97);
+    let json = format!(
+        r#"{{"battery":93,"humidity":45.{humidity},"linkquality":{link},"pressure":1008.{pressure},"temperature":21.{celsius},"voltage":2985}}"#
+    );
+    json.into_bytes()
 }
 
-/// Publishes readings of which every second one is retained, and acknowledges them at the server.
-async fn exchange(device: &mut Probe, archive: &mut Probe, qos: u8, count: u64) {
-    for number in 0..count {
-        let id = if qos == 0 { Vec::new() } else { vec![0, 7] };
-        let topic = text(&format!("home/0/sensor{}", number % TOPICS));
-        let flags = qos << 1 | u8::from(number % 2 == 0);
-        device.send(0x30 | flags, &[topic, id, block(5, &[]), payload(number)].concat()).await;
-        let packet = archive.next().await;
-        let header = packet.strip_suffix(&payload(number)[..]).expect("the next reading");
+/// Starts a server with a history and one site, and connects a device there.
+async fn start(settings: &'static [(&'static str, &'static str)]) -> (Fleet, Probe) {
+    let mut fleet = Fleet::start(0).await;
+    fleet.server.node().log("readings").unwrap().capture("sites.#").await.unwrap();
+    fleet.settings = settings;
+    fleet.add_site().await;
+    sleep(MINUTE).await;
+    let device = clean("device").to(&fleet.sites[0].gateway).await;
+    (fleet, device)
+}
+
+async fn send(device: &mut Probe, topic: &str, qos: u8, is_retained: bool, payload: Vec<u8>) {
+    let id = if qos == 0 { Vec::new() } else { vec![0, 7] };
+    let flags = qos << 1 | u8::from(is_retained);
+    device.send(0x30 | flags, &[text(topic), id, block(5, &[]), payload].concat()).await;
+}
+
+/// Publishes readings of which every second one is retained, and returns the uplink's bytes for each.
+async fn exchange(fleet: &Fleet, device: &mut Probe, mut archive: Option<&mut Probe>, qos: u8) -> u64 {
+    let before = fleet.sites[0].network.uplink_bytes();
+    for number in 0..READINGS {
+        send(device, &format!("home/0/sensor{}", number % TOPICS), qos, number % 2 == 0, payload(number)).await;
+        if let Some(archive) = &mut archive {
+            let packet = archive.next().await;
+            let header = packet.strip_suffix(&payload(number)[..]).expect("the next reading");
+            if qos > 0 {
+                archive.send(0x40, &header[header.len() - 3..][..2]).await;
+            }
+        }
         if qos > 0 {
-            archive.send(0x40, &header[header.len() - 3..][..2]).await;
             assert_eq!(device.next().await[0], 0x40);
         }
         sleep(SECOND * 2 / 5).await;
     }
+    (fleet.sites[0].network.uplink_bytes() - before) / READINGS
+}
+
+async fn recorded(fleet: &Fleet) -> u64 {
+    fleet.server.node().log("readings").unwrap().capture_info().await.unwrap().unwrap().stored
+}
+
+async fn retained_at_server(fleet: &Fleet, topic: &str) -> Vec<u8> {
+    let mut dashboard = clean("dashboard").to(&fleet.server).await;
+    assert_eq!(dashboard.try_subscribe(&format!("sites/van/{topic}")).await, 1);
+    dashboard.next().await.to_vec()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reading_crosses_the_uplink_in_one_frame() {
-    let mut fleet = Fleet::start(0).await;
-    fleet.settings = &[("scope.enabled", "true"), ("scope.name", "van"), ("scope.export", "home/#")];
-    fleet.add_site().await;
-    let site = &fleet.sites[0];
-    let mut archive = persistent("archive").to(&fleet.server).await;
-    assert_eq!(archive.try_subscribe("sites/#").await, 1);
-    sleep(MINUTE).await;
-    let mut device = clean("device").to(&site.gateway).await;
-    // The frames of durable streams count as `other`, along with a few that are not caused by readings.
-    let frames = [r#"frames_sent_total{kind="other"}"#, r#"frames_received_total{kind="PUBLISHED"}"#];
-    exchange(&mut device, &mut archive, 1, READINGS).await;
-    for (qos, budget) in BUDGETS {
-        exchange(&mut device, &mut archive, qos, 2).await;
-        let [batches, acknowledgements] = site.counters(frames);
-        let before = site.network.uplink_bytes();
-        exchange(&mut device, &mut archive, qos, READINGS).await;
-        let bytes = (site.network.uplink_bytes() - before) / READINGS;
-        assert!(bytes <= budget, "{bytes} bytes at QoS {qos}");
-        let [sent, received] = site.counters(frames);
-        let extra = sent - batches + (received - acknowledgements - u64::from(qos) * READINGS);
-        assert!(extra <= READINGS / 100, "{extra} further frames at QoS {qos}");
-
-        let mut dashboard = clean("dashboard").to(&fleet.server).await;
-        assert_eq!(dashboard.try_subscribe("sites/van/home/0/sensor148").await, 1);
-        assert!(dashboard.next().await.ends_with(&payload(READINGS - 2)));
+async fn a_reading_costs_no_more_than_over_a_bridge_with_or_without_a_subscriber() {
+    let (fleet, mut device) = start(&VAN).await;
+    exchange(&fleet, &mut device, None, 1).await;
+    let mut archive = None;
+    for has_subscriber in [false, true] {
+        if has_subscriber {
+            assert_eq!(archive.insert(persistent("archive").to(&fleet.server).await).try_subscribe("sites/+/home/0/+").await, 1);
+            for _ in 0..TOPICS / 2 {
+                let packet = archive.as_mut().unwrap().next().await;
+                assert_eq!(packet[0] & 1, 1, "a retained value");
+            }
+            sleep(MINUTE).await;
+        }
+        for qos in [1, 0] {
+            let bytes = exchange(&fleet, &mut device, archive.as_mut(), qos).await;
+            let budget = BRIDGE_BYTES[usize::from(qos)] * 6 / 5;
+            assert!(bytes <= budget, "{bytes} bytes at QoS {qos}, subscriber: {has_subscriber}");
+        }
     }
+    assert_eq!(recorded(&fleet).await, 5 * READINGS);
+    assert!(retained_at_server(&fleet, "home/0/sensor148").await.ends_with(&payload(READINGS - 2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn collected_readings_cost_less_and_leave_with_an_urgent_one() {
+    const SETTINGS: &[(&str, &str)] =
+        &[VAN[0], VAN[1], VAN[2], ("scope.export_delay", "10s"), ("scope.urgent", "home/alarm")];
+    let (fleet, mut device) = start(SETTINGS).await;
+    exchange(&fleet, &mut device, None, 0).await;
+    for qos in [0, 1] {
+        let bytes = exchange(&fleet, &mut device, None, qos).await;
+        assert!(bytes <= BRIDGE_BYTES[0] / 2, "{bytes} bytes at QoS {qos}");
+    }
+    sleep(MINUTE).await;
+    assert_eq!(recorded(&fleet).await, 3 * READINGS);
+
+    let mut watcher = clean("watcher").to(&fleet.server).await;
+    assert_eq!(watcher.try_subscribe("sites/van/home/+").await, 1);
+    sleep(MINUTE).await;
+    for (last, waited) in [("home/window", 9), ("home/alarm", 0)] {
+        send(&mut device, "home/door", 0, false, b"first".to_vec()).await;
+        sleep(SECOND / 2).await;
+        let begun = Instant::now();
+        send(&mut device, last, 0, false, b"second".to_vec()).await;
+        watcher.readable().await;
+        assert_eq!(begun.elapsed().as_secs(), waited, "{last}");
+        assert!(watcher.next().await.ends_with(b"first"));
+        assert!(watcher.next().await.ends_with(b"second"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retained_snapshot_crosses_once() {
+    const BYTES: u64 = 100_000;
+    let (fleet, mut device) = start(&VAN).await;
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    for (round, qos) in [1, 1, 1, 0].into_iter().enumerate() {
+        let before = fleet.sites[0].network.uplink_bytes();
+        let snapshot = Vec::from_iter((0..BYTES).map(|_| random.random::<u8>()));
+        send(&mut device, "home/camera", qos, true, snapshot.clone()).await;
+        sleep(30 * SECOND).await;
+        let bytes = fleet.sites[0].network.uplink_bytes() - before;
+        // The first one opens the streams.
+        assert!(round == 0 || bytes < BYTES * 6 / 5, "{bytes} bytes in round {round}");
+        assert!(retained_at_server(&fleet, "home/camera").await.ends_with(&snapshot));
+        assert_eq!(recorded(&fleet).await, round as u64 + 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_retained_values_cause_no_traffic() {
+    let (fleet, mut device) = start(&VAN).await;
+    let mut idle_bytes = async |values: u64| {
+        for number in 0..2 * values {
+            send(&mut device, &format!("home/0/sensor{}", number / 2), 0, true, payload(number)).await;
+            sleep(SECOND / 10).await;
+        }
+        sleep(12 * MINUTE).await;
+        let before = fleet.sites[0].network.uplink_bytes();
+        sleep(20 * MINUTE).await;
+        fleet.sites[0].network.uplink_bytes() - before
+    };
+    let [without, with] = [idle_bytes(0).await, idle_bytes(TOPICS).await];
+    assert!(with < without + 30 * TOPICS, "{with} bytes instead of {without}");
 }

@@ -37,9 +37,12 @@ impl Ledger {
         // Recovery learns the ids of messages and the positions of other nodes only from their entries.
         let is_plain = entry.origin.is_none() && entry.id_hash.is_none() && entry.original_index.is_none();
         let bytes = self.unlogged.bytes + entry.cost() as u64;
+        let is_prompt = |id: &ReaderId| {
+            self.state.readers[id].destination.definition.is_proxy() || self.in_transit.contains(id)
+        };
         is_plain
             && entry.has_message()
-            && entry.tags.iter().all(|tag| self.state.readers[&tag.reader].destination.definition.is_proxy())
+            && entry.tags.iter().all(|tag| is_prompt(&tag.reader))
             && bytes <= UNLOGGED_BYTES_MAX.min(self.log_file_room())
     }
 

@@ -31,6 +31,12 @@ use crate::{Config, Error};
 /// Time for which a batch waits for more messages.
 const LINGER: Duration = Duration::from_millis(2);
 
+/// Minimum interval between appends, each of which costs a sync. It is just below that of the outbox's own syncs.
+const APPEND_INTERVAL: Duration = Duration::from_millis(950);
+
+/// Number of waiting messages from which an append does not wait.
+const APPEND_MESSAGES_MIN: u64 = 256;
+
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Interval at which a capture that the group does not know is tried again. Each attempt is a Raft entry.
@@ -104,6 +110,12 @@ impl Captures {
             let floor = durable.pin_sequence(&target.realm, &target.subscription().ok()?)?;
             Some((target, Source::new(floor)))
         });
+        let flushed = durable.clone();
+        let flush = move |realm| {
+            let durable = flushed.clone();
+            boxed(async move { durable.flush_captures(&realm, APPEND_INTERVAL).await })
+        };
+        groups.before_log_queries(&(Arc::new(flush) as _));
         let table = Table { sources: sources.collect_tree(), ..Table::default() };
         let reports = format!("{}.*.{REPORTS_LEVEL}.#", canonical(&config.scope.prefix));
         let reports = reports.parse().ok().filter(|_| !config.fleet.capture_reports);
@@ -321,6 +333,7 @@ impl Captures {
         let mut unreviewed_bytes = 0;
         loop {
             let batch = Batch::receive(&self.durable, &mut subscription, log, skipped, &mut missed).await?;
+            let next_append = Instant::now() + APPEND_INTERVAL;
             unreviewed_bytes += batch.entries.iter().map(Bytes::len).sum::<usize>();
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
             for mut message in batch.messages {
@@ -329,6 +342,8 @@ impl Captures {
             if unreviewed_bytes >= SHARE_REVIEW_BYTES {
                 unreviewed_bytes = 0;
                 self.review_shares(target, log).await;
+            } else if subscription.queued() < APPEND_MESSAGES_MIN {
+                subscription.collect_until(next_append).await;
             }
         }
     }

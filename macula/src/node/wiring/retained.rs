@@ -145,6 +145,10 @@ impl LastValues for RetainedValues {
         self.state.on_sealed(from, realm, topic, value);
     }
 
+    fn receive_large(&self, from: NodeId, realm: &Realm, topic: &Name, value: Bytes, payload: Bytes) {
+        self.state.on_sealed_with_blob(from, realm, topic, value, payload);
+    }
+
     fn time(&self) -> Option<UnixMillis> {
         Some(self.state.time())
     }

@@ -99,6 +99,10 @@ impl ScopeBoundary for ValueBoundary {
         patterns
     }
 
+    fn is_alone(&self) -> bool {
+        self.member.scope.members().len() <= 1
+    }
+
     fn may_leave(&self, topic: &Name, is_tombstone: bool) -> bool {
         self.is_exported(topic) || is_tombstone && self.is_imported(topic)
     }
