@@ -393,6 +393,13 @@ fn frames_of_pubsub() {
                 b"21.5",
             ),
             frame("by-number", "The next message under 7.", FrameKind::PUBLISH, by_number, b"22"),
+            frame(
+                "deflated-end",
+                "Ends the lane's deflate stream.",
+                FrameKind::PUBLISH_DEFLATED,
+                wire::Deflated::default(),
+                b"",
+            ),
             body("grouped-interest", "All topics below home, both directly and in a queue group.", grouped),
             body("conditional-interest", "All topics below home, with a filter.", conditional),
         ],

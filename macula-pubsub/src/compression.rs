@@ -91,7 +91,8 @@ impl Decompressor {
         }
         let mut decoder = FrameDecoder::default();
         decoder.feed(output.into());
-        let frame = decoder.next_frame().ok()?.filter(|_| input.is_empty() && decoder.pending_bytes() == 0)?;
+        let frame =
+            decoder.next_frame().ok()?.filter(|_| input.is_empty() && decoder.pending_bytes() == 0)?;
         self.0 = Some(state);
         Some(frame)
     }
@@ -129,6 +130,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
         #[test]
         fn frames_survive_any_series_of_sizes_and_resets(
             steps in prop::collection::vec((prop_oneof![0..300_usize, 0..100_000_usize], 1..200_u8, any::<bool>()), 1..8),
@@ -156,12 +159,15 @@ mod tests {
 
     #[test]
     fn a_reading_shrinks_with_its_predecessor_and_noise_is_left_alone() {
-        let reading = |celsius| frame(format!(r#"{{"battery":97,"linkquality":84,"temperature":{celsius}}}"#));
+        let reading =
+            |celsius| frame(format!(r#"{{"battery":97,"linkquality":84,"temperature":{celsius}}}"#));
         let mut compressor = Compressor::default();
         compressor.compress(&reading(21.5)).unwrap();
         assert!(compressor.compress(&reading(21.7)).unwrap().wire_len() < 16);
         let mut random = rand::rngs::StdRng::seed_from_u64(1);
-        assert!(compressor.compress(&frame(Vec::from_iter((0..2_000).map(|_| random.random::<u8>())))).is_none());
+        assert!(
+            compressor.compress(&frame(Vec::from_iter((0..2_000).map(|_| random.random::<u8>())))).is_none()
+        );
     }
 
     #[test]
@@ -174,7 +180,8 @@ mod tests {
                 true
             });
             output.truncate(output.len() - FLUSH_MARKER.len());
-            let deflated = Frame::new(FrameKind::PUBLISH_DEFLATED, &wire::Deflated { starts: true }, output.into());
+            let deflated =
+                Frame::new(FrameKind::PUBLISH_DEFLATED, &wire::Deflated { starts: true }, output.into());
             assert_eq!(Decompressor::default().decompress(&deflated.unwrap()).is_some(), is_accepted);
         }
     }

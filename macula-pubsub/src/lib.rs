@@ -109,9 +109,9 @@
 #![warn(missing_debug_implementations)]
 
 mod bus;
+mod compression;
 #[cfg(feature = "testing")]
 pub mod conformance;
-mod compression;
 mod core;
 mod deliver;
 mod deprecated;

@@ -61,6 +61,15 @@ impl<'a> AttachedMessage<'a> {
         topic: &'a Name,
         payload: &'a Payload,
     ) -> Self {
-        Self { publisher, attachment, topic, payload, is_retained: false, outbox_position: &[], time: None, is_answered: false }
+        Self {
+            publisher,
+            attachment,
+            topic,
+            payload,
+            is_retained: false,
+            outbox_position: &[],
+            time: None,
+            is_answered: false,
+        }
     }
 }

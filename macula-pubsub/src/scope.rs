@@ -332,7 +332,12 @@ mod tests {
 
     fn van(export: &str, import: &str, shared: &str) -> Scope {
         let rule = |text: &str| vec![text.parse().unwrap()];
-        let rules = ScopeRules { export: rule(export), import: rule(import), shared: rule(shared), ..ScopeRules::default() };
+        let rules = ScopeRules {
+            export: rule(export),
+            import: rule(import),
+            shared: rule(shared),
+            ..ScopeRules::default()
+        };
         Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", rules).unwrap()
     }
 

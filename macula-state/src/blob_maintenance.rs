@@ -66,6 +66,7 @@ impl<T: Transport> SharedState<T> {
             loop {
                 self.inner.ticked.notified().await;
                 for realm_state in self.inner.realms.values() {
+                    realm_state.delivered_blobs.lock().expire();
                     self.collect_blobs(realm_state).await;
                 }
             }
@@ -89,7 +90,6 @@ impl<T: Transport> SharedState<T> {
             let mut replica = realm_state.replica.lock();
             (replica.referenced_blobs(self.inner.now()), replica.table.last_save())
         };
-        realm_state.delivered_blobs.lock().retain(|key| referenced.contains(&key) && !realm_state.blobs.contains(key));
         if !realm_state.blobs.spare(&referenced) {
             return;
         }

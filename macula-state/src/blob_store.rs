@@ -297,33 +297,6 @@ impl BlobRef {
     }
 }
 
-
-/// Maximum size of the [`DeliveredBlobs`].
-const DELIVERED_BYTES_MAX: usize = 32 << 20;
-
-/// Blobs that have arrived with their messages, oldest first. If one is dropped for lack of room, it is fetched instead.
-#[derive(Default)]
-pub(super) struct DeliveredBlobs(std::collections::VecDeque<(BlobKey, Bytes)>);
-
-impl DeliveredBlobs {
-    pub(super) fn push(&mut self, key: BlobKey, content: Bytes) {
-        self.0.push_back((key, content));
-        let mut bytes: usize = self.0.iter().map(|(_, content)| content.len()).sum();
-        while bytes > DELIVERED_BYTES_MAX {
-            bytes -= self.0.pop_front().map_or(bytes, |(_, content)| content.len());
-        }
-    }
-
-    /// Returns a blob, which has not been compared with its hash.
-    pub(super) fn get(&self, key: BlobKey) -> Option<Bytes> {
-        self.0.iter().rfind(|(other, _)| *other == key).map(|(_, content)| content.clone())
-    }
-
-    pub(super) fn retain(&mut self, is_needed: impl Fn(BlobKey) -> bool) {
-        self.0.retain(|(key, _)| is_needed(*key));
-    }
-}
-
 #[cfg(test)]
 #[path = "blob_store_test.rs"]
 mod tests;

@@ -112,14 +112,12 @@ impl<T: Transport> SharedState<T> {
         }
     }
 
-    /// Like [`on_sealed`](Self::on_sealed), for a value whose blob has arrived with it.
-    pub fn on_sealed_with_blob(&self, from: NodeId, realm: &Realm, name: &Name, value: Bytes, content: Bytes) {
-        let record = self.blob_record(name, value.clone()).filter(|it| it.blob.bytes == content.len());
-        self.on_sealed(from, realm, name, value);
-        if let (Some(record), Ok(realm_state)) = (record, self.realm_state(realm))
-            && realm_state.replica.lock().blobs.key_of(&record.id) == Some(record.key)
-        {
-            realm_state.delivered_blobs.lock().push(record.key, content);
+    /// Notes the large payload of a retained message, which is probably the blob of the topic's next value.
+    pub fn offer_blob(&self, realm: &Realm, name: &Name, content: Bytes) {
+        let Ok(realm_state) = self.realm_state(realm) else { return };
+        let shard = ObjectId { name: name.clone(), kind: Kind::Sealed }.shard();
+        if realm_state.replica.lock().placement.is_mine(shard) {
+            realm_state.delivered_blobs.lock().push(name.clone(), content);
         }
     }
 
@@ -257,7 +255,7 @@ impl<T: Transport> SharedState<T> {
         realm_state: &RealmState,
         record: &BlobRecord,
     ) -> Option<Bytes> {
-        let delivered = realm_state.delivered_blobs.lock().get(record.key);
+        let delivered = realm_state.delivered_blobs.lock().get(&record.id.name, record.blob.bytes);
         if let Some(content) = delivered {
             let blob = record.blob;
             let verified = spawn_blocking(move || (BlobRef::of(&content) == blob).then_some(content)).await;

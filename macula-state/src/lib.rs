@@ -34,6 +34,7 @@ mod codec;
 mod content;
 mod context;
 mod counter;
+mod delivered_blobs;
 mod deprecated;
 mod edit;
 mod error;

@@ -161,7 +161,9 @@ impl Replica {
     }
 
     pub(super) fn is_packable(&self, id: &ObjectId) -> bool {
-        self.to_pack.is_some() && id.kind == Kind::Sealed && self.table.register(id).is_some_and(Register::is_tombstone)
+        self.to_pack.is_some()
+            && id.kind == Kind::Sealed
+            && self.table.register(id).is_some_and(Register::is_tombstone)
     }
 
     fn pack_later(&mut self, id: &ObjectId) {

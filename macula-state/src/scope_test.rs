@@ -365,7 +365,8 @@ async fn a_packed_tombstone_still_outranks_older_values() {
     site.write("van.job", "running", None).await;
     let older = server.register("van.job");
     site.write("van.job", "done", Some(0)).await;
-    let entries = || site.running.node.inner.realms.values().map(|it| it.replica.lock().table.len()).sum::<usize>();
+    let entries =
+        || site.running.node.inner.realms.values().map(|it| it.replica.lock().table.len()).sum::<usize>();
     assert_eq!((entries(), server.register("van.job").is_tombstone()), (0, true));
 
     let id = sealed_id(&"van.job".parse().unwrap());

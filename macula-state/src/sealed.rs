@@ -192,6 +192,10 @@ impl Replica {
                 && (with_expired || entry.object.expired_for(self.now.unix).is_none())
         });
         into.extend(matching.filter_map(|(id, entry)| own_value(id, &entry.object)));
+        if with_expired {
+            let packed = self.table.packed_in(shard).filter(|(id, _)| id.name.as_str().starts_with(prefix));
+            into.extend(packed.filter_map(|(id, object)| own_value(&id, &object)));
+        }
         true
     }
 }

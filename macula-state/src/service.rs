@@ -1,7 +1,7 @@
 //! The shared state service, which connects one [`Replica`] per realm to the disk and the transport.
 
-use std::collections::BTreeSet;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -15,9 +15,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, watch};
 use tokio::time::{timeout, timeout_at};
 
-use super::blob_store::DeliveredBlobs;
 use super::blob_store::BlobStore;
 use super::blob_transfer::TransferLimits;
+use super::delivered_blobs::DeliveredBlobs;
 use super::edit::{Edit, EditError, View, contains, exists, view};
 use super::handover::Handover;
 use super::inbound::VerificationBatch;
@@ -220,7 +220,6 @@ pub(super) struct RealmState {
     /// Seconds for which some objects have been under-replicated.
     pub(super) under_replicated: AtomicU32,
     pub(super) blobs: Arc<BlobStore>,
-    /// The latest blobs that have arrived with their messages, until they are stored.
     pub(super) delivered_blobs: Mutex<DeliveredBlobs>,
     /// Held while blobs are collected.
     pub(super) collecting: tokio::sync::Mutex<()>,

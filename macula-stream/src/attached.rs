@@ -182,7 +182,14 @@ impl AttachedStreams {
     }
 
     /// Leaves a reader's newest entry to its live message, and returns whether that is possible.
-    pub(crate) fn reserve(&self, owner: &NodeId, id: ReaderId, reader: &Reader, entry: &Entry, urgency: Urgency) -> bool {
+    pub(crate) fn reserve(
+        &self,
+        owner: &NodeId,
+        id: ReaderId,
+        reader: &Reader,
+        entry: &Entry,
+        urgency: Urgency,
+    ) -> bool {
         let mut outgoing = self.outgoing.lock();
         let (Some(stream), Some(offset)) = (stream_of(&mut outgoing, owner, id), entry.offset(id)) else {
             return false;
@@ -193,15 +200,27 @@ impl AttachedStreams {
         }
         let (timeout, urgency) = match stream.is_uplink {
             true => (UPLINK_RESERVATION_TIMEOUT, urgency),
-            false => (RESERVATION_TIMEOUT, Urgency { is_awaited: true, export_delay: Duration::ZERO, ..urgency }),
+            false => {
+                (RESERVATION_TIMEOUT, Urgency { is_awaited: true, export_delay: Duration::ZERO, ..urgency })
+            }
         };
         let due = Instant::now() + timeout;
-        stream.reserved.push_back(Reservation { offset, stored_at: entry.stored_at, sent_at: None, due, urgency });
+        stream.reserved.push_back(Reservation {
+            offset,
+            stored_at: entry.stored_at,
+            sent_at: None,
+            due,
+            urgency,
+        });
         true
     }
 
     /// Returns the readers with an uplink to a peer that `is_responsive`, unless their forwarders have entries to send.
-    pub(crate) fn in_transit(&self, ledger: &Ledger, is_responsive: &dyn Fn(&NodeId) -> bool) -> BTreeSet<ReaderId> {
+    pub(crate) fn in_transit(
+        &self,
+        ledger: &Ledger,
+        is_responsive: &dyn Fn(&NodeId) -> bool,
+    ) -> BTreeSet<ReaderId> {
         let mut readers = BTreeSet::new();
         let now = Instant::now();
         for (peer, streams) in &*self.outgoing.lock() {

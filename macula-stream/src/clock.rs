@@ -161,7 +161,8 @@ impl MessageClock {
 
     /// Compares clocks with a peer. `None` means that it does not trust its own.
     pub(crate) fn compare(&self, peer: NodeId, clock: Option<PeerClock>) {
-        let clock = clock.map(|it| it.subordinate(self.sites.as_ref().is_some_and(|sites| sites.is_site(&peer))));
+        let clock =
+            clock.map(|it| it.subordinate(self.sites.as_ref().is_some_and(|sites| sites.is_site(&peer))));
         let (mut timeline, _) = self.advance();
         let mut peers = self.peers();
         let Some(clock) = clock else {

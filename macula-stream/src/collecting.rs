@@ -41,6 +41,9 @@ pub(crate) async fn flush_captures(context: &DeliveryContext, realm: &Realm) {
         ledger.reader(*id).is_none_or(|reader| reader.progress.cursor.index >= *tail)
     };
     if context.store.sync().await.is_ok() {
-        let _ = context.store.wait_for(|ledger| tails.iter().all(|it| has_passed(ledger, it)).then_some(())).await;
+        let _ = context
+            .store
+            .wait_for(|ledger| tails.iter().all(|it| has_passed(ledger, it)).then_some(()))
+            .await;
     }
 }

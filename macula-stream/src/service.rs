@@ -17,11 +17,11 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::collecting;
 use crate::access::Authorizer;
 use crate::attached::AttachedStreams;
 use crate::boundary::{Boundary, Side};
 use crate::clock::{MeshClock, MessageClock};
+use crate::collecting;
 use crate::context::DeliveryContext;
 use crate::forward::{self, Forwarding, SessionError};
 use crate::interest::{

@@ -9,7 +9,6 @@ use macula_proto::{Events, Frame, FrameKind, NodeId, Realm};
 use macula_transport::{FairLimiter, ResetCode, StreamRx, StreamTx, Transport};
 use tokio_util::sync::CancellationToken;
 
-use crate::group::member::agent::LogQueryHook;
 use super::config::CoordinationConfig;
 use super::environment::CoordinationEnvironment;
 use super::error::{CoordinationError, Result};
@@ -20,6 +19,7 @@ use crate::group::api::election::{Election, REQUEST_TIMEOUT};
 use crate::group::api::lock::Lock;
 use crate::group::api::log::Log;
 use crate::group::member::agent::Agent;
+use crate::group::member::agent::LogQueryHook;
 use crate::group::member::recover::Recovered;
 use crate::group::metrics::GroupMetrics;
 use crate::group::session::client::Client;

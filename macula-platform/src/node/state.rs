@@ -42,7 +42,7 @@ impl SharedState {
         unsent_export(realm: &Realm, name: &Name) -> Option<(NodeId, Bytes)>;
         release_export(name: &Name, peer: NodeId, sent: Option<&Bytes>) -> ();
         on_sealed(from: NodeId, realm: &Realm, name: &Name, value: Bytes) -> ();
-        on_sealed_with_blob(from: NodeId, realm: &Realm, name: &Name, value: Bytes, content: Bytes) -> ();
+        offer_blob(realm: &Realm, name: &Name, content: Bytes) -> ();
         is_cut_off(realm: &Realm) -> bool;
         events() -> &Events;
         end_handover() -> ();

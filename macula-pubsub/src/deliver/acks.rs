@@ -185,7 +185,12 @@ impl Acks {
     }
 
     /// Delays the acknowledgement of `number` until the result is dropped.
-    pub(crate) fn begin_storing(self: &Arc<Self>, publisher: NodeId, epoch: u64, number: Option<AckNumber>) -> ReceiptSender {
+    pub(crate) fn begin_storing(
+        self: &Arc<Self>,
+        publisher: NodeId,
+        epoch: u64,
+        number: Option<AckNumber>,
+    ) -> ReceiptSender {
         if let Some(entry) = self.entry_for(&mut self.publishers.lock(), publisher, epoch) {
             entry.storing.extend(number);
         }

@@ -24,6 +24,7 @@ use crate::core::Core;
 use crate::message::{AckNumber, Content, Headers, Incoming};
 use crate::metrics::RefuseReason;
 use crate::retain::attached;
+use crate::retain::keys::STORED_PAYLOAD_BYTES_MAX;
 
 /// Maximum pause for subscribers that have kept up so far. It covers a time slice of the operating system's scheduler.
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(5);
@@ -121,9 +122,13 @@ impl<T: Transport, D: Directory> Inbox<T, D> {
         value: Bytes,
         large_value: Bytes,
     ) {
-        if let Some(shared) = self.core.shared.get().filter(|_| !large_value.is_empty()) {
-            let Content { publisher, realm, topic, payload, .. } = content;
-            shared.values.receive_large(*publisher, realm, topic, large_value, payload.bytes.clone());
+        let Content { publisher, realm, topic, payload, retained_as, .. } = content;
+        let is_large = *retained_as > 0 && payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX;
+        if let Some(shared) = self.core.shared.get().filter(|_| is_large) {
+            shared.values.offer_large(realm, topic, payload.bytes.clone());
+            if !large_value.is_empty() {
+                shared.values.receive(*publisher, realm, topic, large_value);
+            }
         }
         if let Some(shared) = self.core.shared.get().filter(|_| !value.is_empty()) {
             match attached::restore(content, value) {

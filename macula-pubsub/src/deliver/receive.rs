@@ -90,7 +90,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
             lane.decompressor.reset();
             return Ok(());
         }
-        let is_message = |frame: &Frame| matches!(frame.kind(), FrameKind::PUBLISH | FrameKind::PUBLISH_SERIES);
+        let is_message =
+            |frame: &Frame| matches!(frame.kind(), FrameKind::PUBLISH | FrameKind::PUBLISH_SERIES);
         let frame = lane.decompressor.decompress(&frame).filter(is_message).ok_or(RefuseReason::Malformed)?;
         self.on_messages(from, frame, &mut lane.aliases).await
     }

@@ -94,10 +94,8 @@ pub trait LastValues: Send + Sync + 'static {
     /// Verifies and stores a value that a peer's message has carried.
     fn receive(&self, _from: NodeId, _realm: &Realm, _topic: &Name, _value: Bytes) {}
 
-    /// Like [`receive`](Self::receive), for a value that refers to the message's large `payload`.
-    fn receive_large(&self, from: NodeId, realm: &Realm, topic: &Name, value: Bytes, _payload: Bytes) {
-        self.receive(from, realm, topic, value);
-    }
+    /// Notes the unverified, large payload of a peer's retained message, which the store then need not fetch.
+    fn offer_large(&self, _realm: &Realm, _topic: &Name, _payload: Bytes) {}
 
     /// Returns the time by which values are stamped and expire, if the store has a clock of its own.
     fn time(&self) -> Option<UnixMillis> {

@@ -182,7 +182,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         Ok(())
     }
 
-    pub(crate) fn offer(&self, link: &Arc<Link>, frame: impl Into<TimedFrame>, options: PublishOptions) -> Offered {
+    pub(crate) fn offer(
+        &self,
+        link: &Arc<Link>,
+        frame: impl Into<TimedFrame>,
+        options: PublishOptions,
+    ) -> Offered {
         link.offer(frame, may_wait(options), &self.core.transport, &self.core.tasks)
     }
 

@@ -389,7 +389,7 @@ async fn duplicates_stragglers_and_forgeries_are_counted_and_dropped() {
         let garbage = Frame::new(kind, &wire::PublishHeader::default(), Bytes::new()).unwrap();
         bert.on_lane_frame(anna, garbage).await;
     }
-    let unknown = Frame::new(FrameKind(31), &header("t", 1, 1), Bytes::new()).unwrap();
+    let unknown = Frame::new(FrameKind::CALL, &header("t", 1, 1), Bytes::new()).unwrap();
     bert.on_lane_frame(anna, unknown).await;
     assert_eq!(refused(&bert, RefuseReason::Publisher), 1);
     assert_eq!(refused(&bert, RefuseReason::Realm), 1);

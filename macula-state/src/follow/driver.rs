@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use macula_proto::NodeId;
 
-use super::{Acceptance, EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, PRIVATE_DOUBLINGS_MAX, TOMBSTONE_RETENTION};
+use super::{
+    Acceptance, EXPIRY_GRACE, FOLLOWS_MAX, Following, IDLE_MAX, PRIVATE_DOUBLINGS_MAX, TOMBSTONE_RETENTION,
+};
 use crate::anti_entropy::ShardSync;
 use crate::content::Kind;
 use crate::message::{FollowStatus, Message};

@@ -35,7 +35,9 @@ impl<T: Transport> SharedState<T> {
         let is_cut_off = self.is_cut_off(sides.boundary().realm());
         let own_writes = sides.link.own_writes.lock();
         let is_connected = !is_cut_off && sides.mesh.replica.lock().is_watch_answered();
-        let Some(mut waiting) = sides.scope.replica.lock().to_pack.as_mut().map(std::mem::take) else { return };
+        let Some(mut waiting) = sides.scope.replica.lock().to_pack.as_mut().map(std::mem::take) else {
+            return;
+        };
         waiting.retain(|id| {
             let scope = sides.scope.replica.lock();
             let tombstone = scope.table.register(id).filter(|_| scope.is_packable(id)).cloned();

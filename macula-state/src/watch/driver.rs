@@ -83,7 +83,8 @@ impl Replica {
                 let is_own_tombstone = self.table.register(id).is_some_and(|register| {
                     register.is_tombstone() && register.stamp().author() == Some(author(&from))
                 });
-                if offered.len() < offered_max && !is_own_tombstone && self.is_offered(&from, &selection, id) {
+                if offered.len() < offered_max && !is_own_tombstone && self.is_offered(&from, &selection, id)
+                {
                     offered.push((id.clone(), entry.object.bytes() as u64));
                 }
             }

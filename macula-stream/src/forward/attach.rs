@@ -73,10 +73,19 @@ impl Outbox for Attacher {
 
     fn store(&self, message: AttachedMessage<'_>, receipts: ReceiptSender) {
         let AttachedMessage {
-            publisher, attachment, topic, payload, is_retained, outbox_position, time, is_answered, ..
+            publisher,
+            attachment,
+            topic,
+            payload,
+            is_retained,
+            outbox_position,
+            time,
+            is_answered,
+            ..
         } = message;
         let Some(context) = self.0.upgrade() else { return };
-        let wire::AttachedEntries { entries, sequence, is_plain, is_unawaited } = decode_or_count(&context, attachment.clone());
+        let wire::AttachedEntries { entries, sequence, is_plain, is_unawaited } =
+            decode_or_count(&context, attachment.clone());
         let incoming = context.attached.incoming.lock();
         let Some(streams) = incoming.as_ref().and_then(|incoming| incoming.get(&publisher)) else { return };
         // The stream determines the realm, which is not encoded.
@@ -96,7 +105,12 @@ impl Outbox for Attacher {
                 message: encoded.into(),
                 ..Default::default()
             };
-            stream.push(Arrival { entry, sent_ms: attached.sent_ms, receipts: receipts.clone(), is_awaited: is_answered || !is_unawaited });
+            stream.push(Arrival {
+                entry,
+                sent_ms: attached.sent_ms,
+                receipts: receipts.clone(),
+                is_awaited: is_answered || !is_unawaited,
+            });
         }
     }
 

@@ -242,7 +242,14 @@ impl<'a> Receiver<'a> {
         let stream = self.attached.as_ref().filter(|_| batches == 0).map_or(0, |stream| stream.id);
         Ok(Frame::new(
             FrameKind::DURABLE_STORED,
-            &wire::DurableStored { batches, adoptions, unix_ms, stream, keeps_live_copies: false, takes_plain: stream != 0 },
+            &wire::DurableStored {
+                batches,
+                adoptions,
+                unix_ms,
+                stream,
+                keeps_live_copies: false,
+                takes_plain: stream != 0,
+            },
             tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
     }
@@ -319,7 +326,8 @@ impl<'a> Receiver<'a> {
                 return Ok(());
             }
             let tally = new_tally.map(Tally::to_bytes).unwrap_or_default();
-            let receipt = wire::AttachedEntry { stream: stream.id, ordinal: due.ordinal, tally, sent_ms, time: 0 };
+            let receipt =
+                wire::AttachedEntry { stream: stream.id, ordinal: due.ordinal, tally, sent_ms, time: 0 };
             let receipts = wire::AttachedEntries { entries: vec![receipt], ..Default::default() };
             due.senders.last().inspect(|send| send(&receipts.encode_to_vec()));
         }

@@ -132,7 +132,8 @@ impl Ledger {
         let is_sync_due = self.ticks_until_sync.take_if(|ticks| *ticks == 0).is_some() || is_sync_due;
         let synced = self.buffer.synced.index;
         let is_at_risk = |(id, reader): (ReaderId, &Reader)| {
-            let is_due = reader.is_overdue(now) || (reader.destination.is_local() && reader.destination.is_capture());
+            let is_due =
+                reader.is_overdue(now) || (reader.destination.is_local() && reader.destination.is_capture());
             reader.tail.index > synced && !reader.is_drained() && is_due && !self.in_transit.contains(&id)
         };
         if self.failure.is_none() && (is_sync_due || self.readers().any(is_at_risk)) {

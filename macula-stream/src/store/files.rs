@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::buffer::Write;
 use super::commit::Compaction;
 use super::disk::Disk;
-use super::frame::{LogFileContent, Scanner};
+use super::frame::{FRAME_HEADER_BYTES, LogFileContent, Scanner};
 use super::record::{Change, Entry, ReaderId, Tag};
 use super::rescue::{RESERVE_BYTES, RESERVE_FILE, create_reserve, without_delivered};
 
@@ -19,6 +19,8 @@ pub(super) const STAGING_FILE: &str = "compacted.tmp";
 const PREALLOCATED_BYTES: u64 = 64 * 1024;
 /// Unit in which the zeros are written. Linux caches larger writes in larger units, and each sync would count a whole one.
 const PAGE_BYTES: u64 = 4_096;
+/// Maximum part of a page that is left unused.
+const PADDING_BYTES_MAX: usize = 512;
 /// Number of small syncs in a row from which a file is extended in advance.
 const SMALL_SYNCS_MIN: u8 = 8;
 /// Free space below which it is not.
@@ -295,7 +297,16 @@ impl Files {
 
 impl Tail {
     const fn new(file: LogFileContent, synced_bytes: u64) -> Self {
-        Self { file, synced_bytes, unsynced: Vec::new(), written: 0, readable: 0, has_new_name: false, allocated_bytes: 0, small_syncs: 0 }
+        Self {
+            file,
+            synced_bytes,
+            unsynced: Vec::new(),
+            written: 0,
+            readable: 0,
+            has_new_name: false,
+            allocated_bytes: 0,
+            small_syncs: 0,
+        }
     }
 
     fn push(&mut self, record: &[u8]) {
@@ -316,6 +327,9 @@ impl Tail {
         }
         let name = self.file.name();
         let is_new = self.synced_bytes == 0;
+        if is_synced && self.end() < self.allocated_bytes {
+            self.pad();
+        }
         if is_new {
             disk.create(&name)?;
         }
@@ -336,6 +350,19 @@ impl Tail {
 
     const fn end(&self) -> u64 {
         self.synced_bytes + self.unsynced.len() as u64
+    }
+
+    /// Fills the last page if another write of this size would not fit, and so cost two pages.
+    fn pad(&mut self) {
+        let room = (self.end().next_multiple_of(PAGE_BYTES) - self.end()) as usize;
+        if room >= self.unsynced.len().min(PADDING_BYTES_MAX) {
+            return;
+        }
+        let mut records =
+            (0..room).rev().take(2 * FRAME_HEADER_BYTES).map(|it| Change::Padding(vec![0; it]).to_record());
+        if let Some(record) = records.find(|record| FRAME_HEADER_BYTES + record.len() == room) {
+            self.file.frame(&record, &mut self.unsynced);
+        }
     }
 
     /// Appends zeros to a file that a small sync is about to extend. Scanners skip them.

@@ -428,7 +428,8 @@ impl Ledger {
             }
             let destination = &self.state.readers[&tag.reader].destination;
             // A capture collects its entries anyway, and the next tick syncs them.
-            self.wants_sync |= (entry.origin.is_some() || destination.awaits_sync()) && !destination.is_capture();
+            self.wants_sync |=
+                (entry.origin.is_some() || destination.awaits_sync()) && !destination.is_capture();
             self.shrink_backlog(tag.reader);
         }
         if let Some(closed_bytes) = self.space.closed_bytes.take() {

@@ -351,7 +351,13 @@ impl Publisher {
             };
             let sending = match recorded.as_ref().map_or(0, |it| it.index) {
                 0 => self.inner.begin(payload, self.options),
-                index => self.recorder.pubsub.begin_stored(&self.realm, self.inner.topic(), payload, self.options, index),
+                index => self.recorder.pubsub.begin_stored(
+                    &self.realm,
+                    self.inner.topic(),
+                    payload,
+                    self.options,
+                    index,
+                ),
             };
             Ok(with_recorded(sending?, recorded))
         })

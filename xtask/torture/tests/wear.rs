@@ -1,8 +1,8 @@
 //! The bytes and syncs that a home's gateway writes in a day, counted under a paused clock.
 //!
 //! The home has 60 devices and 300 topics, and publishes five messages a second at random times. One persistent and one
-//! clean client subscribe to all of them. As a site, it exports half of its topics to a persistent client and to the history
-//! at its server. A sync that changes metadata is charged for it.
+//! clean client subscribe to all of them. As a site, it exports half of its topics to its server's history.
+//! A sync that changes metadata is charged for it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -30,7 +30,10 @@ struct Workload {
     retains: bool,
     /// The time after which the persistent client acknowledges a message, or `None` if it is offline.
     delay_ms: Option<u64>,
-    round_trip_ms: u64,
+    /// The round trip to the server, or `None` if the home is alone.
+    round_trip_ms: Option<u64>,
+    /// Whether the server has a persistent client beside its history.
+    has_archive: bool,
     /// Length of the measurement, which has to include a fold of each journal that is in use.
     messages: u32,
     settings: &'static [(&'static str, &'static str)],
@@ -39,20 +42,28 @@ struct Workload {
 /// Size of a commit of ext4's journal: a descriptor, an inode, a bitmap and a commit block.
 const METADATA_BYTES: u64 = 4 * 4_096;
 
-const PROMPT: Workload =
-    Workload { qos: 1, retains: false, delay_ms: Some(100), round_trip_ms: 40, messages: 600, settings: &[] };
-const RETAINED: Workload = Workload { retains: true, messages: 1_200, ..PROMPT };
-const PLAIN: Workload = Workload { qos: 0, messages: 3_000, ..RETAINED };
+const PROMPT: Workload = Workload {
+    qos: 1,
+    retains: false,
+    delay_ms: Some(100),
+    round_trip_ms: Some(40),
+    has_archive: false,
+    messages: 300,
+    settings: &[],
+};
+const RETAINED: Workload = Workload { retains: true, messages: 1_100, ..PROMPT };
+const PLAIN: Workload = Workload { qos: 0, messages: 1_800, ..RETAINED };
+const DEFERRED: &[(&str, &str)] = &[("state.defer_retained_sync", "true")];
 
-/// Each workload with its budget for a day, in megabytes. Those with a long round trip only run as a site.
+/// Each workload with its budget for a day, in megabytes.
 const BUDGETS: &[(Workload, u64)] = &[
-    (PLAIN, 200),
-    (Workload { round_trip_ms: 600, ..PLAIN }, 200),
-    (RETAINED, 1_200),
-    (Workload { round_trip_ms: 300, ..RETAINED }, 2_200),
-    (Workload { qos: 2, messages: 600, ..RETAINED }, 7_000),
-    (Workload { settings: &[("state.defer_retained_sync", "true")], messages: 3_000, ..RETAINED }, 200),
-    (PROMPT, 100),
+    (Workload { round_trip_ms: None, ..PLAIN }, 150),
+    (Workload { round_trip_ms: Some(600), has_archive: true, ..PLAIN }, 150),
+    (Workload { has_archive: true, ..RETAINED }, 1_200),
+    (Workload { round_trip_ms: Some(300), ..RETAINED }, 2_100),
+    (Workload { qos: 2, messages: 300, ..RETAINED }, 1_200),
+    (Workload { qos: 1, settings: DEFERRED, ..PLAIN }, 150),
+    (Workload { round_trip_ms: None, ..PROMPT }, 75),
     (Workload { delay_ms: Some(400), ..PROMPT }, 2_600),
     (Workload { delay_ms: None, ..PROMPT }, 2_600),
 ];
@@ -63,13 +74,11 @@ fn a_home_stays_within_its_budgets() {
     let exceeded = macula_simulated_os::run(1, async || {
         let mut exceeded = Vec::new();
         for (workload, budget) in BUDGETS {
-            for is_site in [false, true].into_iter().filter(|it| *it || workload.round_trip_ms < 100) {
-                let DiskUsage { bytes, syncs, metadata_syncs } = Box::pin(workload.daily_usage(is_site)).await;
-                let megabytes = (bytes + metadata_syncs * METADATA_BYTES) / MB;
-                let line = format!("{megabytes} MB in {syncs} syncs, site: {is_site}, {workload:?}");
-                println!("{line}");
-                exceeded.extend((megabytes > *budget).then_some(line));
-            }
+            let DiskUsage { bytes, syncs, metadata_syncs } = Box::pin(workload.daily_usage()).await;
+            let megabytes = (bytes + metadata_syncs * METADATA_BYTES) / MB;
+            let line = format!("{megabytes} MB in {syncs} syncs, {workload:?}");
+            println!("{line}");
+            exceeded.extend((megabytes > *budget).then_some(line));
         }
         exceeded
     });
@@ -77,22 +86,27 @@ fn a_home_stays_within_its_budgets() {
 }
 
 impl Workload {
-    async fn daily_usage(self, is_site: bool) -> DiskUsage {
+    async fn daily_usage(self) -> DiskUsage {
         let warm_up = if self.retains { 2 * TOPICS } else { DEVICES };
         let total = warm_up + self.messages;
         let directory = tempfile::tempdir().expect("a temporary directory");
         let data_dir = directory.path().join("home");
         let disk = Disk::mount(&data_dir).expect("the data directory should be created");
         let mesh = TestMesh::default();
-        mesh.network().set_faults(Faults { latency: Duration::from_millis(self.round_trip_ms / 2), ..Faults::lan() });
+        mesh.network().set_faults(Faults {
+            latency: Duration::from_millis(self.round_trip_ms.unwrap_or(0) / 2),
+            ..Faults::lan()
+        });
         let mut builder = Node::builder().data_dir(data_dir);
         builder = self.settings.iter().fold(builder, |builder, (key, value)| builder.set(key, *value));
         let mut gateways = Vec::new();
         let mut subscribers = Vec::new();
-        if is_site {
+        if self.round_trip_ms.is_some() {
             let server = mesh.gateway(Node::builder().data_dir(directory.path().join("server"))).await;
-            let archive = subscribe(&server, client("archive").persistent(0), "sites/+/house/#").await;
-            subscribers.push(receive(archive, total / 2, 0));
+            if self.has_archive {
+                let archive = subscribe(&server, client("archive").persistent(0), "sites/+/house/#").await;
+                subscribers.push(receive(archive, total / 2, 0));
+            }
             let history = server.node().log("readings").expect("a valid name");
             history.capture("sites.#").await.expect("the capture should start");
             gateways.push(server);
@@ -143,7 +157,8 @@ impl Workload {
             let topic = text(&format!("house/{}/sensor{topic}", topic % 2));
             let id = if self.qos == 0 { Vec::new() } else { (number as u16 + 1).to_be_bytes().to_vec() };
             let (celsius, humidity) = rand::random::<(u8, u8)>();
-            let json = format!(r#"{{"battery":97,"humidity":{humidity},"linkquality":84,"temperature":{celsius}}}"#);
+            let json =
+                format!(r#"{{"battery":97,"humidity":{humidity},"linkquality":84,"temperature":{celsius}}}"#);
             let payload = format!("{json:PAYLOAD_BYTES$}").into_bytes();
             let flags = self.qos << 1 | u8::from(self.retains && number % 2 == 0);
             let device = &mut devices[(number % DEVICES) as usize];

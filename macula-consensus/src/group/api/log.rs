@@ -418,7 +418,10 @@ impl<T: Transport, S: LogStore> LogTail<T, S> {
         let (at, reading) = self.reading.get_or_insert_with(|| {
             let log = self.log.clone();
             let from = self.next;
-            (Instant::now(), AbortOnDropHandle::new(tokio::spawn(boxed(async move { log.read_appended(from).await }))))
+            (
+                Instant::now(),
+                AbortOnDropHandle::new(tokio::spawn(boxed(async move { log.read_appended(from).await }))),
+            )
         });
         let at = *at;
         let read = reading.await;

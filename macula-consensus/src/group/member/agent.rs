@@ -63,7 +63,8 @@ pub(crate) struct Agent<T: Transport, S: LogStore> {
 }
 
 /// A function whose result is awaited before a realm's logs are queried.
-pub(crate) type LogQueryHook = Arc<dyn Fn(Realm) -> macula_proto::erase::BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type LogQueryHook =
+    Arc<dyn Fn(Realm) -> macula_proto::erase::BoxFuture<'static, ()> + Send + Sync>;
 
 impl<T: Transport, S: LogStore> Agent<T, S> {
     pub(crate) async fn prepare_log_query(&self) {

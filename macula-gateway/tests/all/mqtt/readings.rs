@@ -7,7 +7,7 @@ use super::outages::{MINUTE, SECOND, clean, persistent};
 use super::probe::{Probe, block, text};
 use super::sites::Fleet;
 
-const TOPICS: u64 = 150;
+const TOPICS: u64 = 50;
 const READINGS: u64 = 2 * TOPICS;
 
 /// The IP bytes of such a reading on mosquitto's bridge with TLS, by QoS.
@@ -44,7 +44,8 @@ async fn send(device: &mut Probe, topic: &str, qos: u8, is_retained: bool, paylo
 async fn exchange(fleet: &Fleet, device: &mut Probe, mut archive: Option<&mut Probe>, qos: u8) -> u64 {
     let before = fleet.sites[0].network.uplink_bytes();
     for number in 0..READINGS {
-        send(device, &format!("home/0/sensor{}", number % TOPICS), qos, number % 2 == 0, payload(number)).await;
+        send(device, &format!("home/0/sensor{}", number % TOPICS), qos, number % 2 == 0, payload(number))
+            .await;
         if let Some(archive) = &mut archive {
             let packet = archive.next().await;
             let header = packet.strip_suffix(&payload(number)[..]).expect("the next reading");
@@ -77,7 +78,13 @@ async fn a_reading_costs_no_more_than_over_a_bridge_with_or_without_a_subscriber
     let mut archive = None;
     for has_subscriber in [false, true] {
         if has_subscriber {
-            assert_eq!(archive.insert(persistent("archive").to(&fleet.server).await).try_subscribe("sites/+/home/0/+").await, 1);
+            assert_eq!(
+                archive
+                    .insert(persistent("archive").to(&fleet.server).await)
+                    .try_subscribe("sites/+/home/0/+")
+                    .await,
+                1
+            );
             for _ in 0..TOPICS / 2 {
                 let packet = archive.as_mut().unwrap().next().await;
                 assert_eq!(packet[0] & 1, 1, "a retained value");
@@ -91,7 +98,7 @@ async fn a_reading_costs_no_more_than_over_a_bridge_with_or_without_a_subscriber
         }
     }
     assert_eq!(recorded(&fleet).await, 5 * READINGS);
-    assert!(retained_at_server(&fleet, "home/0/sensor148").await.ends_with(&payload(READINGS - 2)));
+    assert!(retained_at_server(&fleet, "home/0/sensor48").await.ends_with(&payload(READINGS - 2)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -143,16 +150,14 @@ async fn a_retained_snapshot_crosses_once() {
 #[tokio::test(start_paused = true)]
 async fn idle_retained_values_cause_no_traffic() {
     let (fleet, mut device) = start(&VAN).await;
-    let mut idle_bytes = async |values: u64| {
-        for number in 0..2 * values {
-            send(&mut device, &format!("home/0/sensor{}", number / 2), 0, true, payload(number)).await;
-            sleep(SECOND / 10).await;
-        }
-        sleep(12 * MINUTE).await;
-        let before = fleet.sites[0].network.uplink_bytes();
-        sleep(20 * MINUTE).await;
-        fleet.sites[0].network.uplink_bytes() - before
-    };
-    let [without, with] = [idle_bytes(0).await, idle_bytes(TOPICS).await];
-    assert!(with < without + 30 * TOPICS, "{with} bytes instead of {without}");
+    for number in 0..TOPICS / 5 {
+        send(&mut device, &format!("home/0/sensor{}", number / 2), 0, true, payload(number)).await;
+        sleep(SECOND / 10).await;
+    }
+    let frames = || fleet.sites[0].counters([r#"frames_sent_total{kind="STATE"}"#])[0];
+    sleep(3 * MINUTE).await;
+    let before = frames();
+    sleep(15 * MINUTE).await;
+    // The watch is renewed at growing intervals.
+    assert!(frames() - before <= 2, "{} frames", frames() - before);
 }

@@ -145,8 +145,8 @@ impl LastValues for RetainedValues {
         self.state.on_sealed(from, realm, topic, value);
     }
 
-    fn receive_large(&self, from: NodeId, realm: &Realm, topic: &Name, value: Bytes, payload: Bytes) {
-        self.state.on_sealed_with_blob(from, realm, topic, value, payload);
+    fn offer_large(&self, realm: &Realm, topic: &Name, payload: Bytes) {
+        self.state.offer_blob(realm, topic, payload);
     }
 
     fn time(&self) -> Option<UnixMillis> {
