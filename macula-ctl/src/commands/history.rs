@@ -16,16 +16,34 @@ use crate::spelling;
 #[derive(Serialize)]
 struct Captured(LogEntry);
 
+fn path_of(args: &LogHistory) -> String {
+    let mut path =
+        format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&canonical(&args.pattern)));
+    for (name, time) in [("since", args.options.since), ("until", args.options.until)] {
+        path.extend(time.map(|time| format!("&{name}={}", format_time(time.at))));
+    }
+    path
+}
+
+/// Returns whether [`print()`] would find a message.
+pub(super) async fn has_match(client: &Client, args: &LogHistory) -> Result<bool, CliError> {
+    let path = path_of(args);
+    let mut page: HistoryPage = client.get(&path).await?;
+    let end = page.end;
+    while page.entries.is_empty() && page.next < end.min(page.end) {
+        page = client.get(&format!("{path}&from={}", page.next)).await?;
+    }
+    Ok(!page.entries.is_empty())
+}
+
 /// Prints the messages page by page, since they may not fit in memory.
 pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliError> {
     let HistoryOptions { since, until, csv } = args.options;
     if csv && !output::is_human_readable() {
         return Err(CliError::usage("--csv and --output select different formats", "leave one of them out"));
     }
-    let mut path =
-        format!("/v1/logs/history?{}&pattern={}", args.named.query(), query(&canonical(&args.pattern)));
+    let path = path_of(args);
     for (name, time) in [("since", since), ("until", until)] {
-        path.extend(time.map(|time| format!("&{name}={}", format_time(time.at))));
         if let Some(note) = time.and_then(|time| time.note(&format!("--{name}"))) {
             output::say(&format!("note: {note}"));
         }

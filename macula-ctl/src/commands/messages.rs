@@ -101,6 +101,7 @@ async fn publish_acknowledged(
     message: Publish,
     within: Duration,
 ) -> Result<(), CliError> {
+    let topic = message.topic.clone();
     let body = PublishAcknowledged { message, within_ms: millis(within) };
     let acknowledged: Acknowledged = client.send(Method::POST, path, &body).await?;
     let is_taken = !(acknowledged.taken.is_empty() && acknowledged.groups.is_empty());
@@ -118,6 +119,11 @@ async fn publish_acknowledged(
         report.push(format!("stored in the outbox for {}", nodes.join(", ")));
     }
     output::done(&acknowledged, &report.join("\n"))?;
+    if output::is_human_readable()
+        && let Some(line) = super::sites::describe_recipient(client, &topic, &acknowledged).await
+    {
+        output::say(&line);
+    }
     if acknowledged.complete {
         return Ok(());
     }

@@ -3,6 +3,7 @@
 mod complete;
 mod export;
 mod filter;
+mod recipient;
 mod rename;
 mod run;
 mod ssh;
@@ -12,9 +13,10 @@ use std::collections::BTreeMap;
 
 use hyper::Method;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
-use macula_console::api::{RetireSite, SettingsState, Site, SiteRetired};
+use macula_console::api::{ConfigEntry, RetireSite, SettingsState, Site, SiteRetired};
 
 pub(crate) use self::complete::complete;
+pub(super) use self::recipient::describe_recipient;
 pub(crate) use self::ssh::ssh;
 pub(crate) use self::status::status;
 use super::messages::query;
@@ -23,9 +25,14 @@ use crate::cli::{SiteFilter, SitesArgs, SitesCommand};
 use crate::client::Client;
 use crate::error::CliError;
 use crate::output::{self, Cell, Row, count, seconds_since, size, span};
+use crate::sys;
 
 /// Maximum number of sites that one note names.
 const NAMED_MAX: usize = 5;
+
+/// The columns in a terminal, which cuts off the last ones if a site has many problems.
+const OVERVIEW_COLUMNS: [&str; 8] =
+    ["name", "state", "health", "settings", "last seen", "backlog there", "free disk", "version"];
 
 /// Age from which a site's answer is shown with its age.
 const FRESH_SECS: u64 = 15;
@@ -54,7 +61,11 @@ async fn list(client: &Client, filter: &SiteFilter, cached: bool) -> Result<(), 
     }
     // Problems come last, where they remain visible after a long table.
     macula_proto::sort::by_key(&mut sites, |site| (site.state != "alive", filter::has_problem(site)));
-    output::rows(&sites)?;
+    if sys::terminal::size().is_some() {
+        output::fitted(&sites.iter().map(Overview).collect::<Vec<_>>())?;
+    } else {
+        output::rows(&sites)?;
+    }
     notes(&sites).iter().for_each(|note| output::say(note));
     Ok(())
 }
@@ -151,6 +162,24 @@ impl Row for Site {
             ("settings", or_dash(self.settings.map(|state| settings_word(state).into()))),
         ]
     }
+}
+
+/// A site with the columns that fit into a terminal.
+#[derive(serde::Serialize)]
+struct Overview<'a>(&'a Site);
+
+impl Row for Overview<'_> {
+    fn cells(&self) -> Vec<Cell> {
+        let cells = self.0.cells();
+        let cell = |name: &&str| cells.iter().find(|(column, _)| column == name).cloned();
+        OVERVIEW_COLUMNS.iter().filter_map(cell).collect()
+    }
+}
+
+/// Returns the topic under which the node knows all scopes.
+pub(super) async fn prefix(client: &Client) -> Result<String, CliError> {
+    let prefix: ConfigEntry = client.get("/v1/config/scope.prefix").await?;
+    Ok(prefix.value.as_str().unwrap_or_default().to_owned())
 }
 
 fn last_seen(site: &Site) -> String {
