@@ -32,7 +32,7 @@ use macula_proto::sort::CollectTree as _;
 use macula_storage::journal::{Journal, JournalId, Record, SECTOR_BYTES};
 use macula_storage::{
     Compactor, FREE_SPACE_HINT, SpareSpace, catch_corruption, commit_staged, create_verified, discard_staged,
-    is_damage, is_disk_full, open_verified, quarantine, staging_path, with_suffix,
+    is_damage, is_disk_full, open_verified_with_cache, quarantine, staging_path, with_suffix,
 };
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
@@ -55,6 +55,9 @@ use crate::saved::{Saved, prefix};
 
 #[cfg(test)]
 use macula_storage::disk::{Disk, JOURNAL, TABLES};
+
+/// Size of the page cache. The file is read only once, since all objects are in memory.
+const CACHE_BYTES: usize = 512 << 10;
 
 const HEADS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("heads");
 const ROWS: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("rows");
@@ -607,7 +610,7 @@ fn open(path: &Path) -> Result<Database, Error> {
         let made = create_staged(path).and_then(|new| install_staged(path, new));
         made.inspect_err(|_| discard_staged(path))?;
     }
-    open_verified(path)
+    open_verified_with_cache(path, CACHE_BYTES)
 }
 
 /// Creates an empty database in a temporary file, which is later renamed to `path`.

@@ -31,11 +31,19 @@ pub fn verifying_builder() -> Builder {
 /// # Errors
 /// redb's error. An empty file counts as [damaged](is_damage).
 pub fn open_verified(path: &Path) -> Result<Database, Error> {
+    open_verified_with_cache(path, RESIDENT_CACHE_BYTES)
+}
+
+/// Like [`open_verified`], with a page cache of `cache_bytes`.
+///
+/// # Errors
+/// As for [`open_verified`].
+pub fn open_verified_with_cache(path: &Path, cache_bytes: usize) -> Result<Database, Error> {
     let file = File::options().read(true).write(true).open(path)?;
     if file.metadata()?.len() == 0 {
         return Err(io::Error::new(ErrorKind::InvalidData, "the database file is empty").into());
     }
-    Ok(verifying_builder().create_with_backend(StoreFile::new(file)?)?)
+    Ok(verifying_builder().set_cache_size(cache_bytes).create_with_backend(StoreFile::new(file)?)?)
 }
 
 /// Like [`open_verified`], but creates a database if the file is missing or empty.

@@ -24,7 +24,7 @@ pub use self::backend::StoreFile;
 pub use self::compactor::Compactor;
 pub use self::database::{
     CorruptTables, FREE_SPACE_HINT, builder_with_cache, catch_corruption, create_verified, is_damage,
-    is_disk_full, is_out_of_space, open_verified, verifying_builder,
+    is_disk_full, is_out_of_space, open_verified, open_verified_with_cache, verifying_builder,
 };
 pub use self::file::{
     commit_staged, discard_staged, quarantine, quarantine_path, staging_path, sync_directory, with_suffix,

@@ -96,7 +96,7 @@ struct Period {
 struct StoredTimeline {
     #[prost(message, repeated, tag = "14")]
     periods: Vec<Period>,
-    /// The time at which this was written, if that was certain.
+    /// The time at which this was written if that was certain, or else a time that the distrusted clock has yet to reach.
     #[prost(uint64, tag = "15")]
     written_at: u64,
 }
@@ -112,6 +112,8 @@ pub(crate) struct Timeline {
     trust: ClockTrust,
     /// Whether the system clock showed a possible time at the start of the run, or when it was last set.
     is_plausible: bool,
+    /// The latest certain time of an earlier run, until the system clock is set.
+    passed: u64,
 }
 
 impl Timeline {
@@ -124,6 +126,7 @@ impl Timeline {
             wall_lead: 0,
             trust,
             is_plausible: false,
+            passed: written_at,
         };
         timeline.follow_wall_clock(now, written_at.saturating_sub(SETBACK_MAX_MS));
         // A restart does not correct a clock.
@@ -144,6 +147,7 @@ impl Timeline {
             self.current = Period { run: self.current.run, start: now.timer.0, ..Period::default() };
         }
         // Unlike a clock that falls back while the machine is off, one that is set back is being corrected.
+        self.passed = 0;
         self.follow_wall_clock(now, 0);
         self.current.is_trusted |= step > 0 && self.is_plausible && self.trust != ClockTrust::Never;
     }
@@ -288,10 +292,10 @@ impl Timeline {
         self.past.drain(..self.past.len().saturating_sub(kept));
         let now = self.now(timer);
         let periods = [&self.past[..], &[self.current]].concat();
-        Some(
-            StoredTimeline { periods, written_at: if now.is_uncertain { 0 } else { now.at.0 } }
-                .encode_to_vec(),
-        )
+        // A further restart must not make a clock trusted that has gone back.
+        let passed = if self.current.is_trusted { 0 } else { self.passed };
+        let written_at = if now.is_uncertain { passed } else { now.at.0 };
+        Some(StoredTimeline { periods, written_at }.encode_to_vec())
     }
 }
 
@@ -501,8 +505,12 @@ mod tests {
     fn a_clock_that_has_gone_back_across_a_restart_is_not_trusted() {
         let stored = start(NOW, Likely).take_change(UnixMillis(NOW), || true).unwrap();
         for (wall, is_uncertain) in [(NOW - HOUR, true), (NOW + HOUR, false)] {
-            let timeline = Timeline::new(&stored, 2, reading(wall, wall), Likely);
-            assert_eq!(timeline.now(UnixMillis(wall)).is_uncertain, is_uncertain);
+            let mut stored = stored.clone();
+            for run in [2, 3] {
+                let mut timeline = Timeline::new(&stored, run, reading(wall, wall), Likely);
+                assert_eq!(timeline.now(UnixMillis(wall)).is_uncertain, is_uncertain, "run {run}");
+                stored = timeline.take_change(UnixMillis(wall), || true).unwrap();
+            }
         }
     }
 }

@@ -92,8 +92,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         });
         if let Some(outbox) = outbox {
             peers.extend(carriers.iter().map(|link| link.peer()));
-            // Either header states the time if the message has one.
-            let time = header.as_ref().or(carrier_header.as_ref()).map_or(0, |it| it.time);
+            // A carrier states no time, so all attachments must then have it.
+            let time = header.as_ref().filter(|_| carriers.is_empty()).map_or(0, |it| it.time);
             attachments.add_entries(&**outbox, terms.outbox_index, peers, time);
         }
         let delay = self.export_delay(content, terms);
