@@ -59,6 +59,7 @@ mod object_table;
 mod outbound;
 mod outbox;
 mod outdated;
+mod packed;
 mod patches;
 mod peer_queues;
 mod persistence;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use macula_proto::{Name, UnixMillis};
+use macula_proto::UnixMillis;
 
 use super::actor::{Actor, mix};
 use super::authorship::BytesByAuthor;
@@ -13,6 +13,7 @@ use super::edit::{Edit, EditError, shed};
 use super::object::{Delta, Joined, Object, ObjectId};
 use crate::content::{Content, DeltaPayload, Kind};
 use crate::now::Now;
+use crate::packed::PackedRegisters;
 use crate::register::Register;
 use crate::row::Key;
 use crate::saved::{Head, SaveNumber, Saved};
@@ -59,7 +60,7 @@ pub(crate) struct ObjectTable {
     /// The objects of each shard.
     objects: Vec<BTreeMap<ObjectId, ObjectEntry>>,
     /// The encoded registers of the [packed](Self::pack) tombstones of each shard.
-    packed: Vec<BTreeMap<Name, Box<[u8]>>>,
+    packed: Vec<PackedRegisters>,
     sums: [u64; SHARDS],
     bytes: usize,
     authors: BytesByAuthor,
@@ -77,7 +78,7 @@ impl ObjectTable {
         Self {
             bytes_max,
             objects,
-            packed: Shard::all().map(|_| BTreeMap::new()).collect(),
+            packed: Shard::all().map(|_| PackedRegisters::default()).collect(),
             sums: [0; SHARDS],
             bytes: 0,
             authors: BytesByAuthor::default(),
@@ -377,33 +378,38 @@ impl ObjectTable {
         }
     }
 
-    /// Reduces a sealed tombstone to its encoding, unless it has yet to be saved. It stays on the disk, but counts as absent
+    /// Reduces a sealed tombstone to the encoding of `register`, unless it has yet to be saved. It stays on the disk, but counts as absent
     /// until it is [unpacked](Self::unpack).
-    pub(crate) fn pack(&mut self, id: &ObjectId) -> bool {
-        let register = self.register(id).filter(|_| !self.unsaved.contains_key(id));
-        let Some(encoded) = register.map(|register| Box::<[u8]>::from(&register.to_bytes()[..])) else {
+    pub(crate) fn pack(&mut self, id: &ObjectId, register: &Register) -> bool {
+        let packed = &mut self.packed[id.shard().index()];
+        let before = packed.bytes();
+        if self.unsaved.contains_key(id)
+            || packed.insert(tag(id), id.name.as_str().as_bytes(), &register.to_bytes()).is_none()
+        {
             return false;
-        };
+        }
+        self.bytes += packed.bytes() - before;
         self.remove(id);
-        self.bytes += encoded.len() + id.name.as_str().len();
-        self.packed[id.shard().index()].insert(id.name.clone(), encoded);
         true
     }
 
     /// Reverses [`pack`](Self::pack). Returns whether the object was packed.
     pub(crate) fn unpack(&mut self, id: &ObjectId) -> bool {
-        if id.kind != Kind::Sealed {
+        let packed = &mut self.packed[id.shard().index()];
+        let before = packed.bytes();
+        if before == 0 || id.kind != Kind::Sealed {
             return false;
         }
-        let Some(encoded) = self.packed[id.shard().index()].remove(&id.name) else { return false };
-        self.bytes -= encoded.len() + id.name.as_str().len();
+        let Some(encoded) = packed.remove(tag(id), id.name.as_str().as_bytes()) else { return false };
+        self.bytes -= before - packed.bytes();
         unpacked(&encoded).map(|object| self.restore(id.clone(), object)).is_some()
     }
 
     /// Returns copies of a shard's packed tombstones.
     pub(crate) fn packed_in(&self, shard: Shard) -> impl Iterator<Item = (ObjectId, Object)> {
-        self.packed[shard.index()].iter().filter_map(|(name, encoded)| {
-            Some((ObjectId { name: name.clone(), kind: Kind::Sealed }, unpacked(encoded)?))
+        self.packed[shard.index()].iter().filter_map(|record| {
+            let name = str::from_utf8(record.name).ok()?.parse().ok()?;
+            Some((ObjectId { name, kind: Kind::Sealed }, unpacked(record.register)?))
         })
     }
 

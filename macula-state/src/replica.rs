@@ -144,7 +144,7 @@ impl Replica {
         self.wall_clock.has_old_data = true;
         self.wall_clock.note_stamp(object.stamp().unwrap_or(object.epoch()));
         self.table.restore(id.clone(), object);
-        if self.is_packable(&id) && self.table.pack(&id) {
+        if self.is_packable(&id) && self.pack(&id) {
             return;
         }
         self.cache.mark_restored(&self.table, self.now.clock, &id);
@@ -170,6 +170,14 @@ impl Replica {
         if self.is_packable(id) {
             self.to_pack.get_or_insert_default().insert(id.clone());
         }
+    }
+
+    /// Packs a tombstone without this node's signature, which is half of it and can be made again.
+    pub(super) fn pack(&mut self, id: &ObjectId) -> bool {
+        let Some(register) = self.table.register(id).cloned() else { return false };
+        let unsigned = register.raw().and_then(|value| self.sealed.unsign(value));
+        let unsigned = unsigned.map(|value| Register::sealed(value, *register.stamp(), register.expires()));
+        self.table.pack(id, &unsigned.unwrap_or(register))
     }
 
     /// Makes a packed tombstone visible. Must precede each use of a sealed register by its name.

@@ -82,6 +82,10 @@ impl Proofs for Host {
         (!value.ends_with(b"!")).then(|| [&value[..], b"!"].concat().into())
     }
 
+    fn unsign(&self, value: &Bytes) -> Option<Bytes> {
+        value.strip_suffix(b"!").filter(|_| decode(value).0.by == self.id).map(Bytes::copy_from_slice)
+    }
+
     fn is_scoped(&self, _: &Name) -> bool {
         true
     }

@@ -83,6 +83,11 @@ pub trait Proofs: Send + Sync + 'static {
         None
     }
 
+    /// Reverses [`sign`](Self::sign) for a value of this node.
+    fn unsign(&self, _value: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     /// Returns whether a register belongs to a scope. Its values are then accepted even if their times are in the future.
     fn is_scoped(&self, _name: &Name) -> bool {
         false
@@ -109,6 +114,10 @@ impl Sealed {
 
     pub(super) fn sign(&self, value: &Bytes) -> Option<Bytes> {
         self.0.as_ref()?.sign(value)
+    }
+
+    pub(super) fn unsign(&self, value: &Bytes) -> Option<Bytes> {
+        self.0.as_ref()?.unsign(value)
     }
 
     pub(super) fn is_scoped(&self, name: &Name) -> bool {

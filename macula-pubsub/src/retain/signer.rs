@@ -36,6 +36,13 @@ impl StoredValueSigner {
         (signed.signature.is_empty() && self.is_own(&signed)).then(|| self.encode(signed.body))
     }
 
+    /// Reverses [`sign`](Self::sign), which always makes the same signature.
+    pub fn unsign(&self, value: &Bytes) -> Option<Bytes> {
+        let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value.filter(|it| self.is_own(it))?;
+        let value = Some(wire::Signed { signature: Bytes::new(), ..signed });
+        Some(wire::KeptValue { value, record: None }.encode_to_vec().into())
+    }
+
     /// Returns a value or tombstone as published by this node at the time `at`, with its expiry moved by `shift_ms`.
     pub fn reissue(
         &self,

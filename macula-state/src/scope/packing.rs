@@ -58,7 +58,7 @@ impl<T: Transport> SharedState<T> {
             drop(mesh);
             let mut scope = sides.scope.replica.lock();
             scope.cache.forget(id);
-            !(scope.table.register(id) == Some(&tombstone) && !scope.is_used(id) && scope.table.pack(id))
+            !(scope.table.register(id) == Some(&tombstone) && !scope.is_used(id) && scope.pack(id))
         });
         sides.scope.replica.lock().to_pack.iter_mut().for_each(|ids| ids.append(&mut waiting));
     }

@@ -13,7 +13,7 @@ use crate::attached::{Arrival, OutgoingStream, stream_of};
 use crate::context::DeliveryContext;
 use crate::message::{may_expire, time_of};
 use crate::position::split_series;
-use crate::store::{Entry, Tally};
+use crate::store::{Entry, Reader, Tally};
 
 /// Maximum number of entries that one frame carries.
 const ENTRIES_MAX: usize = 16;
@@ -45,7 +45,7 @@ impl Outbox for Attacher {
                 list.entries.push(describe(&context, stream, entry, time));
                 list.is_plain = !stream.reserved[at].urgency.is_acknowledged;
                 list.is_unawaited &= !stream.reserved[at].urgency.is_awaited;
-                stream.mark_sent(at, ledger.reader(tag.reader).map_or(0, |reader| reader.queued_bytes()));
+                stream.mark_sent(at, ledger.reader(tag.reader).map_or(0, Reader::queued_bytes));
             } else if stream.reserved[at].sent_at.is_none() {
                 stream.reserved.remove(at);
                 context.wake_forwarder(tag.reader);

@@ -63,6 +63,10 @@ impl Proofs for Signatures {
         self.signer.sign(value)
     }
 
+    fn unsign(&self, value: &Bytes) -> Option<Bytes> {
+        self.signer.unsign(value)
+    }
+
     fn is_scoped(&self, name: &Name) -> bool {
         let membership = &self.peer_view.membership;
         let claims = |member: &Member| ScopeTag::of(member).is_some_and(|tag| tag.covers(name));
