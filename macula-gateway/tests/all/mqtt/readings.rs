@@ -81,7 +81,7 @@ async fn a_reading_costs_no_more_than_over_a_bridge_with_or_without_a_subscriber
             assert_eq!(
                 archive
                     .insert(persistent("archive").to(&fleet.server).await)
-                    .try_subscribe("sites/+/home/0/+")
+                    .try_subscribe("sites/+/+/0/+")
                     .await,
                 1
             );
