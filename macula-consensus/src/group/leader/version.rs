@@ -31,6 +31,11 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
         if member.group.with_objects(|objects| objects.needs_preparation(&request)) {
             request = Box::pin(self.prepare(member, request)).await?;
             if let Err(refusal) = member.group.with_objects(|objects| objects.check_version(&request)) {
+                // Only a leader can upgrade the group, so the request has to wait for one.
+                let leader = member.group.leader();
+                if leader != Some(member.group.me()) {
+                    return Err(GroupError::NotLeader { leader });
+                }
                 return Ok(refusal.into());
             }
         }

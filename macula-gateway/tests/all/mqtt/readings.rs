@@ -133,6 +133,9 @@ async fn collected_readings_cost_less_and_leave_with_an_urgent_one() {
 async fn a_retained_snapshot_crosses_once() {
     const BYTES: u64 = 100_000;
     let (fleet, mut device) = start(&VAN).await;
+    // The first message of a connection opens the forwarder's stream, and the second one the lane.
+    send(&mut device, "home/door", 0, false, b"open".to_vec()).await;
+    sleep(SECOND).await;
     let mut random = rand::rngs::StdRng::seed_from_u64(1);
     for (round, qos) in [1, 1, 1, 0].into_iter().enumerate() {
         let before = fleet.sites[0].network.uplink_bytes();
@@ -140,10 +143,9 @@ async fn a_retained_snapshot_crosses_once() {
         send(&mut device, "home/camera", qos, true, snapshot.clone()).await;
         sleep(30 * SECOND).await;
         let bytes = fleet.sites[0].network.uplink_bytes() - before;
-        // The first one opens the streams.
         assert!(round == 0 || bytes < BYTES * 6 / 5, "{bytes} bytes in round {round}");
         assert!(retained_at_server(&fleet, "home/camera").await.ends_with(&snapshot));
-        assert_eq!(recorded(&fleet).await, round as u64 + 1);
+        assert_eq!(recorded(&fleet).await, round as u64 + 2);
     }
 }
 
