@@ -114,7 +114,7 @@ impl Groups {
         }
         let environment = CoordinationEnvironment {
             transport: core.transport.clone(),
-            store: Arc::new(NodeStore::new(store.clone(), core.transport.is_in_process())),
+            store: Arc::new(NodeStore::new(store.clone(), may_pause_time(core, start_options))),
             peers: Arc::new(GroupPeers {
                 view: core.peer_view.clone(),
                 sites: sites.clone(),
@@ -448,6 +448,16 @@ async fn ask_for_groups(layer: &Coordination, realms: &[Realm]) {
         let _ = layer.logs(realm, None).await;
     }
     std::future::pending::<()>().await;
+}
+
+/// Returns whether the node may run under a paused clock that does not wait for the store's thread by itself.
+fn may_pause_time(core: &Core, _start_options: &StartOptions) -> bool {
+    // A simulation brings its own clock, and writes without that thread.
+    #[cfg(feature = "testing")]
+    if _start_options.injected.network.is_some() && _start_options.injected.boot_clock.is_none() {
+        return true;
+    }
+    core.transport.is_in_process()
 }
 
 /// Returns the clock that measures leases.
