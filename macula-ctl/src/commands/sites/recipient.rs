@@ -27,9 +27,7 @@ fn describe(sites: &[Site], name: &str, result: &Acknowledged) -> Option<String>
     let boards: Vec<&Site> =
         sites.iter().filter(|site| site.scope.iter().chain(&site.former_scopes).any(is_named)).collect();
     let Some(site) = boards.first() else {
-        return Some(format!(
-            "warning: no site is named `{name}`, so none gets the message; see `macula_ctl sites`"
-        ));
+        return Some(format!("warning: no site is named `{name}`, so none gets it; see `macula_ctl sites`"));
     };
     let label = site.label().unwrap_or(name);
     let is_among = |nodes: &[String]| boards.iter().any(|board| nodes.contains(&board.id));
@@ -42,9 +40,7 @@ fn describe(sites: &[Site], name: &str, result: &Acknowledged) -> Option<String>
     } else if let Some(board) = silent {
         Some(match board.backlog.messages {
             0 => format!("warning: {label} has not answered, and the message is not stored for it"),
-            _ => {
-                format!("{label} has not answered; the outbox keeps the message for its persistent sessions")
-            }
+            _ => format!("{label} has not answered; the outbox keeps it for the site's persistent sessions"),
         })
     } else {
         Some(format!(
