@@ -82,16 +82,16 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let store = self.core.shared.get().filter(|_| !terms.defers_attachments);
         let mut attachments = Attachments::new(content, store.map(|shared| &*shared.values));
         let outbox = self.core.outbox.get().filter(|_| terms.outbox_index > 0 && !terms.defers_attachments);
-        let mut peers: Vec<NodeId> = links.clone().map(|link| link.peer()).collect();
+        let live = links.clone().map(|link| link.peer());
         let mut wanting = outbox.map(|it| it.uplink_recipients(terms.outbox_index)).unwrap_or_default();
         wanting.extend(attachments.value_recipient());
-        let carriers = self.carrier_links(wanting, &peers);
+        let carriers = self.carrier_links(wanting, &live);
         let carrier_header = carriers.first().map(|_| wire::Publish {
             is_carrier: true,
             ..content.to_wire(options.wait, &Scope::default(), None, Vec::new())
         });
         if let Some(outbox) = outbox {
-            peers.extend(carriers.iter().map(|link| link.peer()));
+            let peers = live.chain(carriers.iter().map(|link| link.peer())).collect();
             // A carrier states no time, so all attachments must then have it.
             let time = header.as_ref().filter(|_| carriers.is_empty()).map_or(0, |it| it.time);
             attachments.add_entries(&**outbox, terms.outbox_index, peers, time);
@@ -160,8 +160,12 @@ impl<T: Transport, D: Directory> Inner<T, D> {
     }
 
     /// Returns the links to those `wanting` nodes that get no live copy, and can take a carrier.
-    fn carrier_links(&self, mut wanting: Vec<NodeId>, live: &[NodeId]) -> Vec<Arc<Link>> {
-        wanting.retain(|id| self.core.scope().is_some() && !live.contains(id));
+    fn carrier_links(
+        &self,
+        mut wanting: Vec<NodeId>,
+        live: &(impl Iterator<Item = NodeId> + Clone),
+    ) -> Vec<Arc<Link>> {
+        wanting.retain(|id| self.core.scope().is_some() && !live.clone().any(|peer| peer == *id));
         wanting.sort_unstable();
         wanting.dedup();
         let links = wanting.into_iter().map(|id| self.core.routes.link(&Contact { id, addrs: Vec::new() }));
