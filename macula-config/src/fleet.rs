@@ -10,6 +10,7 @@
 //! # Ok::<(), macula_config::ConfigErrors>(())
 //! ```
 
+mod passwords;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +24,10 @@ use toml::de::{DeTable, DeValue};
 use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
+use self::passwords::{HashedUser, JointHashes};
 use crate::schema::key::raw;
 pub use crate::source::versioned::portable_line;
-use crate::source::{line_of, read_text};
+use crate::source::{explain_toml_error, line_of, read_text};
 use crate::{Config, ConfigError, ConfigErrors, Entry, Kind, Origin, Raw, Value};
 
 /// The keys that a site keeps to itself: its consent, and what would cut it off or rename it.
@@ -36,6 +38,15 @@ const SITE_KEYS: [&str; 6] = [
     "scope.enabled",
     "scope.name",
     "scope.name_from",
+];
+
+/// The other keys that a board's own configuration needs in order to enrol and to be managed.
+const ENROLMENT_KEYS: [&str; 5] = [
+    "bootstrap.enrol_in_background",
+    "fleet.report",
+    "scope.prefix",
+    "security.policy_from_mesh",
+    "supervision.partial_start",
 ];
 
 /// The key with which a site disregards the file's [listeners](is_listener).
@@ -60,6 +71,7 @@ pub struct FleetFile {
     sections: Vec<Section>,
     /// The positions of the sections that list each name, with any final `*`.
     by_name: BTreeMap<String, Vec<usize>>,
+    joint_hashes: JointHashes,
 }
 
 macula_proto::opaque_debug!(FleetFile);
@@ -111,6 +123,11 @@ pub fn is_site_only(key: &str) -> bool {
     SITE_KEYS.contains(&key)
 }
 
+/// Returns whether every board has `key` in its own configuration, whatever the fleet file says.
+pub fn is_for_enrolment(key: &str) -> bool {
+    is_site_only(key) || ENROLMENT_KEYS.contains(&key)
+}
+
 /// Returns whether `key` opens listeners of the gateway.
 pub fn is_listener(key: &str) -> bool {
     LISTENER_KEYS.contains(&key)
@@ -121,6 +138,18 @@ pub fn is_hash(password: &str) -> bool {
     HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
 }
 
+/// Describes a part of a password that is easy to overlook, and that a device's password probably lacks.
+pub fn hidden_part(password: &str) -> Option<String> {
+    let is_hidden = |c: &char| {
+        *c != ' ' && (c.is_whitespace() || c.is_control())
+            || matches!(c, '\u{ad}' | '\u{200b}' | '\u{2060}' | '\u{feff}')
+    };
+    match password.chars().find(is_hidden) {
+        Some(hidden) => Some(format!("contains the invisible character {}", hidden.escape_unicode())),
+        None => (password.trim() != password).then(|| "begins or ends with a space".into()),
+    }
+}
+
 /// Reads the text of a fleet file, in any encoding that a configuration file may have.
 ///
 /// # Errors
@@ -129,11 +158,19 @@ pub fn read(path: &Path) -> Result<String, ConfigError> {
     read_text(path).map_err(|cause| ConfigError::Unreadable { path: path.into(), cause })
 }
 
-/// Removes the comments from a valid file, because they may contain passwords.
+/// Removes the comments from a valid file, because they may contain passwords. The hashes that
+/// [`FleetFile::prepare_successor`] has added stay.
 pub fn without_comments(text: &str) -> String {
+    retain_comments(text, |comment| passwords::parse_comment(comment).is_some())
+}
+
+fn retain_comments(text: &str, keeps: fn(&str) -> bool) -> String {
     let mut kept = String::new();
-    for token in Source::new(text).lex().filter(|token| token.kind() != TokenKind::Comment) {
-        kept += &text[token.span().start()..token.span().end()];
+    for token in Source::new(text).lex() {
+        let part = &text[token.span().start()..token.span().end()];
+        if token.kind() != TokenKind::Comment || keeps(part) {
+            kept += part;
+        }
     }
     kept
 }
@@ -153,8 +190,8 @@ impl FleetFile {
         let document = DeTable::parse(text).map_err(|error| {
             let line = line_of(text, error.span().map_or(0, |span| span.start));
             let origin = Origin::File { path: parser.path.clone(), line };
-            // The usual advice would quote the line, which may have a password.
-            ConfigErrors(vec![ConfigError::Syntax { origin, cause: error.message().into() }])
+            let cause = explain_syntax(error.message(), text.lines().nth(line - 1).unwrap_or_default());
+            ConfigErrors(vec![ConfigError::Syntax { origin, cause }])
         })?;
         let sections = parser.sections(document.get_ref());
         if !parser.errors.is_empty() {
@@ -164,11 +201,14 @@ impl FleetFile {
         for (at, section) in sections.iter().enumerate() {
             section.sites.iter().for_each(|name| by_name.entry(name.clone()).or_default().push(at));
         }
-        Ok(Self { sections, by_name })
+        Ok(Self { sections, by_name, joint_hashes: JointHashes::read(text) })
     }
 
     /// Validates the `text` that is to replace this file, and returns it with a hash in the place of each password,
     /// and [without its comments](without_comments).
+    ///
+    /// `hash` is also called for several passwords joined into one. Those hashes end the text as comments, and spare the next
+    /// file a call for each unchanged password.
     ///
     /// # Errors
     /// As for [`parse`](Self::parse), or if `hash` fails, or if the text has no section, since that would remove every user.
@@ -191,16 +231,21 @@ impl FleetFile {
         }
         let mut known = BTreeMap::new();
         known.extend(self.users().into_iter().map(|user| ((&user.section, &user.name), &*user.passwords)));
+        let mut users = Vec::new();
+        for entry in written.users() {
+            let hashes = known.get(&(&entry.section, &entry.name)).copied().unwrap_or_default();
+            users.push(HashedUser { entry, hashes: hashes.to_vec() });
+        }
+        let joint_hashes = passwords::hash_all(&mut users, &self.joint_hashes, hash)
+            .map_err(|refusal| fault_at(refusal.offset, refusal.reason))?;
         let mut hashed = String::new();
         let mut copied = 0;
-        for user in written.users() {
-            let known = known.get(&(&user.section, &user.name)).copied().unwrap_or_default();
-            let hashes = hash(user, known).map_err(|fault| fault_at(user.span.start, fault))?;
-            hashed += &text[copied..user.span.start];
+        for HashedUser { entry, hashes } in users {
+            hashed += &text[copied..entry.span.start];
             hashed += &Value::List(hashes).to_string();
-            copied = user.span.end;
+            copied = entry.span.end;
         }
-        Ok(without_comments(&(hashed + &text[copied..])))
+        Ok(retain_comments(&(hashed + &text[copied..]), |_| false) + &joint_hashes.to_comments())
     }
 
     /// Returns the values of a site. For the empty name, these are the values of `[all]`.
@@ -383,6 +428,14 @@ impl Parser {
     }
 }
 
+/// Adds advice to the TOML parser's `message`, without quoting the `line`, which may have a password.
+fn explain_syntax(message: &str, line: &str) -> String {
+    if line.contains(['“', '”', '„', '‘', '’']) {
+        return format!("{message}; the line has typographic quotes, and TOML needs straight ones");
+    }
+    explain_toml_error(message, &line.replace('=', ""))
+}
+
 /// Returns a string or a list of strings as a list.
 fn strings(item: &Item<'_>) -> Option<Vec<String>> {
     match item.get_ref() {
@@ -443,6 +496,8 @@ mod tests {
             ("node.name = 'a'", "site itself"),
             ("gateway.users_file = 'users'", "must begin with `/`"),
             ("users.a = secret", "not valid TOML"),
+            ("users.a\u{a0}= 'secret'", "whitespace that TOML does not allow"),
+            ("users.a = “secret”", "typographic quotes"),
             ("users.a.b = 'secret'", "needs quotes"),
             ("users = 'secret'", "users.NAME"),
             ("user.a = 'secret'", "unknown key"),

@@ -62,7 +62,12 @@ pub(crate) fn ask(file: Option<&Path>, question: &str, is_new: bool) -> Result<S
 
 /// Reads a new password from the first line of stdin, or prompts twice if stdin is a terminal.
 pub(crate) fn new_password(question: &str) -> Result<String, CliError> {
-    if std::io::stdin().is_terminal() { typed(question, true) } else { in_file(Path::new("-")) }
+    let password =
+        if std::io::stdin().is_terminal() { typed(question, true)? } else { in_file(Path::new("-"))? };
+    if let Some(part) = macula::config::fleet::hidden_part(&password) {
+        crate::output::say(&format!("warning: the password {part}, which its devices must send too"));
+    }
+    Ok(password)
 }
 
 fn in_file(file: &Path) -> Result<String, CliError> {

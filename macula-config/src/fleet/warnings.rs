@@ -6,7 +6,7 @@ use macula_proto::spelling::canonical;
 use macula_proto::{NodeId, Realm};
 use macula_trust::policy::{Principal, Right, SCOPE_ROLE_PREFIX};
 
-use super::FleetFile;
+use super::{FleetFile, UserEntry, hidden_part};
 use crate::policy::Policy;
 use crate::schema::key_index;
 use crate::{Config, Entry, KEYS, Origin, Raw, Value};
@@ -15,7 +15,8 @@ use crate::{Config, Entry, KEYS, Origin, Raw, Value};
 const NAMED_MAX: usize = 5;
 
 impl FleetFile {
-    /// Returns the warnings that `config check` would give at the sites, if they had no settings of their own.
+    /// Returns the warnings that `config check` would give at the sites, if they had no settings of their own, and
+    /// those about passwords with a [hidden part](hidden_part).
     pub fn warnings(&self) -> Vec<String> {
         let mut checked = BTreeSet::new();
         let mut warnings = BTreeSet::new();
@@ -33,6 +34,13 @@ impl FleetFile {
             }
             let (config, errors) = Config::from_raw(values, Vec::new(), Vec::new(), Vec::new());
             warnings.extend(config.warnings().iter().cloned().chain(errors.iter().map(ToString::to_string)));
+        }
+        for UserEntry { section, name, passwords, .. } in self.users() {
+            for part in passwords.iter().filter_map(|password| hidden_part(password)) {
+                warnings.insert(format!(
+                    "the password of `{name}` in [{section}] {part}, which its devices must send too"
+                ));
+            }
         }
         warnings.into_iter().collect()
     }
@@ -107,6 +115,18 @@ mod tests {
         );
         assert!(
             found.len() == 2 && found[0].starts_with("f:4: ") && found[1].starts_with("f:5: "),
+            "{found:?}"
+        );
+    }
+
+    #[test]
+    fn a_password_with_a_hidden_part_is_reported_without_its_text() {
+        let text =
+            "[all]\nusers.a = 'my\u{a0}secret'\nusers.b = ['my secret', 'secret ']\nusers.c = 'my secret'";
+        let found = FleetFile::parse("f", text).unwrap().warnings();
+        assert!(found.len() == 2 && !found.concat().contains("secret"), "{found:?}");
+        assert!(
+            found[0].contains("\\u{a0}") && found[1].contains("`b` in [all] begins or ends"),
             "{found:?}"
         );
     }
