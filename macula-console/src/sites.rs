@@ -73,7 +73,14 @@ fn with_fleet_state(node: &Node, rollout: &FleetRollout, sites: Vec<Site>) -> Ve
     let convert = |site: Site| {
         let (settings, problem) = rollout.state_of(site.id).unzip();
         let is_being_replaced = replaced.iter().any(|(id, _)| *id == site.id);
-        api::Site { settings, settings_problem: problem.flatten(), is_being_replaced, ..to_api(node, site) }
+        let own_keys = rollout.own_keys_of(site.id);
+        api::Site {
+            settings,
+            settings_problem: problem.flatten(),
+            own_keys,
+            is_being_replaced,
+            ..to_api(node, site)
+        }
     };
     sites.into_iter().map(convert).collect()
 }
@@ -197,6 +204,7 @@ fn to_api(node: &Node, site: Site) -> api::Site {
         last_message_ms: report.and_then(|it| it.at_ms.checked_sub(it.quiet_secs?.checked_mul(1_000)?)),
         settings: None,
         settings_problem: None,
+        own_keys: BTreeMap::new(),
         is_being_replaced: false,
         clones: site.clones.into_iter().map(clone_to_api).collect(),
         error: site.query_error.map(|error| error.to_string()),

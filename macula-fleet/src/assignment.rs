@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use macula::Node;
-use macula::config::fleet::{KEEP_LISTENERS_KEY, is_listener, is_site_only};
+use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin};
 use macula::data_dir::upgrade;
+use macula::{Config, Node};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -315,7 +315,32 @@ impl Record {
             state,
             problem,
             has_retained_values: operator.has_scope_values(),
+            own_keys: self.own_keys(node),
         }
+    }
+
+    /// Returns the keys that are in force only because the board's configuration file has them, with their places there.
+    ///
+    /// That file began as a copy of `[all]`, so it may have keys that left the fleet file even before the board enrolled.
+    fn own_keys(&self, node: &Node) -> BTreeMap<String, String> {
+        let operator = node.operator();
+        let defaults = Config::default();
+        let keeps_listeners = self.keeps_listeners(node);
+        let mut own = BTreeMap::new();
+        for key in defaults.entries().into_iter().map(|entry| entry.key.name) {
+            let is_expected = self.settings.contains_key(key)
+                || is_for_enrolment(key)
+                || defaults.check_savable(key).is_err()
+                || keeps_listeners && (is_listener(key) || key == KEEP_LISTENERS_KEY);
+            if !is_expected
+                && let Ok(entry) = operator.get_config_at_next_start(key)
+                && matches!(entry.origin, Origin::File { .. })
+                && defaults.get(key) != Ok(entry.value)
+            {
+                own.insert(key.to_owned(), entry.origin.to_string());
+            }
+        }
+        own
     }
 }
 

@@ -1,5 +1,6 @@
 //! The handle through which a program applies a fleet file and follows its rollout.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -73,6 +74,8 @@ pub struct SiteRollout {
     pub state: SettingsState,
     /// The reason for a refusal or a rollback, or why the site cannot get its part.
     pub problem: Option<String>,
+    /// The keys that a current site has [from its own configuration file](FleetRollout::own_keys_of).
+    pub own_keys: BTreeMap<String, String>,
 }
 
 /// An error from applying a fleet file.
@@ -150,7 +153,13 @@ impl FleetRollout {
             if let Some(name) = node.operator().mesh().scope_of(&site.id)
                 && let Some((state, problem)) = self.rollout.state_of(&node, site.id)
             {
-                sites.push(SiteRollout { id: site.id, name, state, problem });
+                sites.push(SiteRollout {
+                    id: site.id,
+                    name,
+                    state,
+                    problem,
+                    own_keys: self.own_keys_of(site.id),
+                });
             }
         }
         sites
@@ -159,6 +168,11 @@ impl FleetRollout {
     /// Returns the state of a site or of another server with any problem, or `None` if no file applies to it.
     pub fn state_of(&self, id: NodeId) -> Option<(SettingsState, Option<String>)> {
         self.rollout.state_of(&self.node.upgrade()?, id)
+    }
+
+    /// Returns the keys that a current site's part lacks, but that its own configuration file sets, each with its file and line.
+    pub fn own_keys_of(&self, id: NodeId) -> BTreeMap<String, String> {
+        self.rollout.own_keys_of(id)
     }
 
     /// Describes the topics and users of the applied file that would not work under `policy`.

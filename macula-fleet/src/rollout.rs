@@ -6,7 +6,7 @@
 mod plan;
 mod reports;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +34,9 @@ const IDLE_REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Time by which a site's version may be ahead of this clock, and still raise the next one.
 const VERSION_LEAD_MAX_MS: u64 = 100 * 365 * 86_400_000;
+
+/// Maximum number of a site's own keys that the server keeps.
+const OWN_KEYS_MAX: usize = 32;
 
 pub(crate) struct Rollout {
     node: WeakNode,
@@ -137,6 +140,13 @@ impl Rollout {
         }
     }
 
+    /// Returns the keys that a current site has from its own configuration file.
+    pub(crate) fn own_keys_of(&self, id: NodeId) -> BTreeMap<String, String> {
+        let desired = self.desired.lock();
+        let site = desired.sites.sites.get(&id).filter(|site| site.state().0 == SettingsState::Current);
+        site.map(|site| site.reported.own_keys.clone()).unwrap_or_default()
+    }
+
     pub(crate) fn wake(&self) {
         self.has_work.notify_one();
     }
@@ -197,7 +207,10 @@ impl Rollout {
             let status: AssignmentStatus =
                 serde_json::from_slice(&body).map_err(|_| RequestError::Unreachable)?;
             let problem = status.problem.as_deref().map(request::printable);
-            Ok(AssignmentStatus { digest: request::printable(&status.digest), problem, ..status })
+            let own_keys = status.own_keys.iter().take(OWN_KEYS_MAX);
+            let own_keys =
+                own_keys.map(|(key, place)| (request::printable(key), request::printable(place))).collect();
+            Ok(AssignmentStatus { digest: request::printable(&status.digest), problem, own_keys, ..status })
         });
         let desired = &mut *self.desired.lock();
         if let Some(site) = desired.sites.sites.get_mut(&id) {

@@ -3,6 +3,7 @@
 mod complete;
 mod export;
 mod filter;
+mod overview;
 mod recipient;
 mod rename;
 mod run;
@@ -29,10 +30,6 @@ use crate::sys;
 
 /// Maximum number of sites that one note names.
 const NAMED_MAX: usize = 5;
-
-/// The columns in a terminal, which cuts off the last ones if a site has many problems.
-const OVERVIEW_COLUMNS: [&str; 8] =
-    ["name", "state", "health", "settings", "last seen", "backlog there", "free disk", "version"];
 
 /// Age from which a site's answer is shown with its age.
 const FRESH_SECS: u64 = 15;
@@ -61,10 +58,9 @@ async fn list(client: &Client, filter: &SiteFilter, cached: bool) -> Result<(), 
     }
     // Problems come last, where they remain visible after a long table.
     macula_proto::sort::by_key(&mut sites, |site| (site.state != "alive", filter::has_problem(site)));
-    if sys::terminal::size().is_some() {
-        output::fitted(&sites.iter().map(Overview).collect::<Vec<_>>())?;
-    } else {
-        output::rows(&sites)?;
+    match sys::terminal::size().filter(|(width, _)| *width > 1) {
+        Some((width, _)) => output::fitted(&overview::rows(&sites, width))?,
+        None => output::rows(&sites)?,
     }
     notes(&sites).iter().for_each(|note| output::say(note));
     Ok(())
@@ -91,14 +87,11 @@ fn notes(sites: &[Site]) -> Vec<String> {
     if servers > 0 {
         summary = format!("{summary}; {}", count(servers, "server"));
     }
-    let unanswered = errors.into_iter().map(|(error, sites)| {
-        let more = sites.len().saturating_sub(NAMED_MAX);
-        let named = sites[..sites.len() - more].join(", ");
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        format!("no status from {named}{more}: {error}")
-    });
+    let unanswered =
+        errors.into_iter().map(|(error, sites)| format!("no status from {}: {error}", first_of(&sites)));
     let mut notes: Vec<_> = [summary].into_iter().chain(unanswered).collect();
     notes.extend(settings_problems(sites));
+    notes.extend(own_keys(sites));
     notes.extend(sites.iter().filter_map(rename::advice).take(NAMED_MAX));
     for (site, clone) in
         sites.iter().flat_map(|site| site.clones.iter().map(move |it| (site, it))).take(NAMED_MAX)
@@ -110,6 +103,29 @@ fn notes(sites: &[Site]) -> Vec<String> {
             clone.description
         ));
     }
+    notes
+}
+
+fn first_of(names: &[String]) -> String {
+    let (named, others) = names.split_at(names.len().min(NAMED_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    format!("{}{more}", named.join(", "))
+}
+
+/// Describes the keys that sites have from their own configuration files, and not from the fleet file.
+pub(super) fn own_keys(sites: &[Site]) -> Vec<String> {
+    let mut places = BTreeMap::<&str, Vec<String>>::new();
+    for site in sites {
+        for (key, place) in &site.own_keys {
+            places.entry(key).or_default().push(format!("{} ({place})", site.label().unwrap_or(&site.id)));
+        }
+    }
+    let describe = |(key, places): (&str, Vec<String>)| {
+        format!("`{key}` is not in the fleet file, but in force at {}", first_of(&places))
+    };
+    let mut notes = Vec::from_iter(places.into_iter().map(describe));
+    let advice = "give such a key a value in the fleet file, or remove it at the board and restart that";
+    notes.extend((!notes.is_empty()).then(|| advice.to_owned()));
     notes
 }
 
@@ -159,20 +175,8 @@ impl Row for Site {
                 "last message",
                 or_dash(self.last_message_ms.map(|at| format!("{} ago", span(seconds_since(at))))),
             ),
-            ("settings", or_dash(self.settings.map(|state| settings_word(state).into()))),
+            ("settings", or_dash(settings(self))),
         ]
-    }
-}
-
-/// A site with the columns that fit into a terminal.
-#[derive(serde::Serialize)]
-struct Overview<'a>(&'a Site);
-
-impl Row for Overview<'_> {
-    fn cells(&self) -> Vec<Cell> {
-        let cells = self.0.cells();
-        let cell = |name: &&str| cells.iter().find(|(column, _)| column == name).cloned();
-        OVERVIEW_COLUMNS.iter().filter_map(cell).collect()
     }
 }
 
@@ -180,6 +184,14 @@ impl Row for Overview<'_> {
 pub(super) async fn prefix(client: &Client) -> Result<String, CliError> {
     let prefix: ConfigEntry = client.get("/v1/config/scope.prefix").await?;
     Ok(prefix.value.as_str().unwrap_or_default().to_owned())
+}
+
+fn settings(site: &Site) -> Option<String> {
+    let state = settings_word(site.settings?);
+    Some(match site.own_keys.len() {
+        0 => state.into(),
+        own => format!("{state} + {}", count(own, "own key")),
+    })
 }
 
 fn last_seen(site: &Site) -> String {

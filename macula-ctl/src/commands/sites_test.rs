@@ -44,6 +44,25 @@ fn a_scope_names_its_host_and_is_never_matched_by_another_sites_name() {
 }
 
 #[test]
+fn long_names_and_many_problems_leave_room_for_the_settings() {
+    let name = format!("{}-17", "warehouse".repeat(6));
+    let troubled = site(json!({
+        "scope": name, "state": "missing", "last_seen_ms": 1, "reported_ms": 1, "settings": "rolled_back",
+        "health": "unhealthy", "failed_checks": ["clock", "config", "disk", "durable", "gateway", "memory"],
+    }));
+    let calm = site(json!({"scope": "van", "health": "healthy", "settings": "current"}));
+    assert_eq!(overview::rows(std::slice::from_ref(&calm), 100)[0].cells().len(), 8);
+
+    let sites = [troubled, calm];
+    for width in [80, 100] {
+        let cells = overview::rows(&sites, width)[0].cells();
+        assert!(cells.iter().map(|(_, text)| text.chars().count() + 2).sum::<usize>() <= width, "{cells:?}");
+        assert!(cells[0].1.starts_with("warehouse") && cells[0].1.ends_with("-17"), "{cells:?}");
+        assert!(cells[2].1.starts_with("unhealthy") && cells[3].1 == "rolled back", "{cells:?}");
+    }
+}
+
+#[test]
 fn notes_stay_short_for_a_thousand_sites() {
     let mut sites = vec![site(json!({"error": "it did not answer"})); 999];
     sites.push(site(json!({"state": "left"})));

@@ -252,6 +252,42 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
 }
 
 #[test]
+fn a_removed_key_that_a_board_has_from_its_image_is_listed_with_its_place() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let _van = board(&user, "van", "van");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert!(!user.json(&["sites", "--cached"]).to_string().contains("own_keys"));
+
+    write(&user, &FILE.replace("scope.export = ['meter/#']\n", ""));
+    let printed = succeeds(&user, "apply");
+    assert!(printed.contains("`scope.export` is not in the fleet file, but in force at van ("), "{printed}");
+    // This board has never had the key from the server.
+    let _late = board(&user, "late", &format!("{}-17", "warehouse".repeat(6)));
+    wait_for_settings(&user, &[("current", 2)]);
+    let place =
+        user.json(&["sites", "--cached", "--name", "warehouse*"])[0]["own_keys"]["scope.export"].clone();
+    let (path, line) = place.as_str().unwrap().rsplit_once(':').unwrap();
+    let image = fs::read_to_string(path).unwrap();
+    assert!(image.lines().nth(line.parse::<usize>().unwrap() - 1).unwrap().starts_with("scope.export"));
+    assert_eq!(user.ctl(&["sites"]).stdout().matches("current + 1 own key").count(), 2);
+
+    #[cfg(target_os = "linux")]
+    {
+        let line = "script --quiet --return --command 'stty cols 100 rows 30; macula_ctl sites 2>/dev/null' /dev/null";
+        let shown = crate::typed::prints(&user, line, 0, &["SETTINGS"]);
+        assert!(shown.lines().all(|line| line.trim_end().chars().count() <= 100), "{shown}");
+        let row = shown.lines().find(|line| line.contains("warehouse")).unwrap();
+        assert!(row.contains("-17 ") && row.contains("current + 1 own key"), "{shown}");
+    }
+
+    write(&user, &FILE.replace("['meter/#']", "[]"));
+    succeeds(&user, "apply");
+    wait_for_settings(&user, &[("current", 2)]);
+    assert!(!user.json(&["sites", "--cached"]).to_string().contains("own_keys"));
+}
+
+#[test]
 fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let user = User::new();
     let server = server(&user, "init");

@@ -17,7 +17,7 @@ use super::ROUTE;
 use crate::cli::FleetApply;
 use crate::client::Client;
 use crate::commands::policy_deployment;
-use crate::commands::sites::{settings_problems, settings_word};
+use crate::commands::sites::{own_keys, settings_problems, settings_word};
 use crate::error::{CliError, Kind};
 use crate::output::{self, count};
 
@@ -85,6 +85,7 @@ fn report(sites: &[Site]) -> Result<(), CliError> {
     }
     let counts: String = states.iter().map(|(state, number)| format!(", {number} {state}")).collect();
     let summary = format!("applied to {}{counts}", count(states.values().sum::<usize>(), "site"));
+    own_keys(sites).iter().for_each(|note| output::say(&format!("note: {note}")));
     match &*settings_problems(sites) {
         [] => output::done(
             &json!({ "current": states.get("current").unwrap_or(&0), "pending": states.get("pending").unwrap_or(&0) }),
