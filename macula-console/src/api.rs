@@ -60,7 +60,7 @@ pub use durable::{
     DurablePull, Loss, Outbox, OutboxReport, SessionBacklog, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
-pub(crate) use fleet::SiteSettings;
+pub(crate) use fleet::{FleetUser, SiteSettings};
 pub use fleet::{FleetInvite, RenameSite, SessionHandover, SiteRenamed, WaitingBoard};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,

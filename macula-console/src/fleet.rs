@@ -1,5 +1,6 @@
-//! Handlers for the fleet file and for the enrolment of boards,.
+//! Handlers for the fleet file and for the enrolment of boards.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::config::fleet::FleetFile;
@@ -21,6 +22,9 @@ use crate::request::Request;
 /// Minimum length of the start of a board's id.
 const ID_CHARS_MIN: usize = 8;
 
+/// Maximum number of sites that are named for one user.
+const USER_SITES_MAX: usize = 10;
+
 pub(crate) async fn file(request: Request) -> Document<api::Fleet> {
     request.shared.rollout.check_server().map_err(failure)?;
     json(request.shared.rollout.file().unwrap_or_default())
@@ -38,6 +42,27 @@ pub(crate) async fn site(request: Request, Path(name): Path<String>) -> Document
         settings: values.settings,
         users: values.users.keys().cloned().collect(),
     })
+}
+
+pub(crate) async fn users(request: Request) -> Document<Vec<api::FleetUser>> {
+    let rollout = &request.shared.rollout;
+    let text = rollout.file().unwrap_or_default().text;
+    let file = FleetFile::parse("the applied file", &text).map_err(Failure::invalid)?;
+    let mut users = BTreeMap::new();
+    for user in file.users().into_iter().filter(|user| !user.passwords.is_empty()) {
+        users.insert(user.name.clone(), api::FleetUser { name: user.name.clone(), ..Default::default() });
+    }
+    let mut sites = rollout.sites();
+    macula_proto::sort::by(&mut sites, |a, b| a.name.cmp(&b.name));
+    for site in sites {
+        let names = request.node.operator().mesh().site_names(&site.id);
+        for name in file.values_for_names(&names).users.keys() {
+            let Some(user) = users.get_mut(name) else { continue };
+            user.site_count += 1;
+            user.sites.extend((user.sites.len() < USER_SITES_MAX).then(|| site.name.clone()));
+        }
+    }
+    json(users.into_values().collect())
 }
 
 pub(crate) async fn apply(request: Request, Body(fleet): Body<api::Fleet>) -> Document<()> {

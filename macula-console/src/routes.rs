@@ -182,6 +182,7 @@ fn fleet_routes() -> Vec<Route> {
             "Creates a ticket that gives each board its own scope.",
         ),
         get("/v1/fleet/sites/{name}", LOCAL, fleet::site, "Returns a site's part of the fleet file."),
+        get("/v1/fleet/users", VIEWER, fleet::users, "Lists the fleet file's users with their sites."),
         get("/v1/fleet/boards", VIEWER, fleet::waiting, "Lists the boards that wait for a decision."),
         put("/v1/fleet/approvals/{name}", OPERATOR, fleet::approve, "Approves a board, given by name or id."),
         post("/v1/sites/{site}/adopt", OPERATOR, sites::adopt, "Makes a site's clone its board."),

@@ -586,11 +586,31 @@ export interface FleetSite {
   scope?: string | null;
   settings?: 'pending' | 'current' | 'refused' | 'rolled_back' | null;
   settings_problem?: string | null;
+  own_keys?: Record<string, string>;
   is_being_replaced?: boolean;
   is_server?: boolean;
   clones?: { description: string }[];
   /** Never set in the live view. */
   error: string | null;
+}
+
+/** Response of `GET /v1/logs/usage`. */
+export interface LogUsage {
+  log: string;
+  bytes: number;
+  oldest_ms: number | null;
+  /** The time that the log covers, such as `3.2 days`. */
+  holds: string;
+  per_site: boolean;
+  sites: { site: string; entries: number; bytes: number; oldest_ms: number | null; is_full: boolean }[];
+}
+
+/** An element of `GET /v1/fleet/users`. */
+export interface FleetUser {
+  name: string;
+  site_count: number;
+  /** The first of those sites. */
+  sites: string[];
 }
 
 export interface SiteRetired {

@@ -16,6 +16,17 @@ pub(crate) struct SiteSettings {
     pub(crate) users: Vec<String>,
 }
 
+/// An MQTT user of the fleet file. An element of `GET /v1/fleet/users`.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct FleetUser {
+    /// The user's name.
+    pub(crate) name: String,
+    /// Number of enrolled sites to which the file gives the user.
+    pub(crate) site_count: u64,
+    /// The scopes of the first ten of them, in alphabetical order.
+    pub(crate) sites: Vec<String>,
+}
+
 /// Body of `POST /v1/fleet/tickets`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -57,13 +57,13 @@ pub enum LiveEvent {
     },
 }
 
-/// A row of the live view `names`, which lists current and recent members by id.
+/// A row of the live view `names`, which lists current and recent members, and absent and retired sites, by id.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct LiveName {
     /// The node's self-assigned name, if an operator set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// `alive`, `suspect`, `dead` or `left`.
+    /// `alive`, `suspect`, `dead`, `left` or `retired`.
     pub state: String,
 }
 

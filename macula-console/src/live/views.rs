@@ -1,11 +1,13 @@
 //! Definitions of the live views.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use macula::directory::TableEntry;
 use macula::gateway::{ClientAction, ClientRequest};
+use macula::sites::SiteState;
 use macula::{Member, Node};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -51,12 +53,7 @@ pub(super) fn named(spec: &str, sources: &Sources) -> Result<View, Failure> {
                 rows([("node", without("uptime_s", labelled(&node, node.node_id(), status)))])
             }
         }),
-        "names" => view(|node| async move {
-            rows(all_members(&node).map(|member| {
-                let (id, row) = name_of(&node, &member);
-                (id, labelled(&node, member.id(), row))
-            }))
-        }),
+        "names" => view(|node| async move { names(&node) }),
         "members" => view(move |node| {
             let start_ms = times.start_ms(&node);
             async move { members(&node, start_ms) }
@@ -182,6 +179,23 @@ fn over_time(history: Arc<History>, arguments: &str) -> View {
         let found: Vec<_> = found.collect();
         async move { rows(found) }
     })
+}
+
+/// Returns the names of the members, and of the absent and retired sites, which events and history still mention.
+fn names(node: &Node) -> Result<Rows, Failure> {
+    let operator = node.operator();
+    let mut names = HashMap::new();
+    for site in operator.known_sites() {
+        let state = if site.state == SiteState::Left { "left" } else { "dead" };
+        names.insert(site.id, LiveName { name: site.name, state: state.into() });
+    }
+    for member in all_members(node) {
+        names.insert(member.id(), name_of(node, &member).1);
+    }
+    for id in operator.mesh().revoked() {
+        names.entry(id).or_insert_with(|| LiveName { name: None, state: "retired".into() });
+    }
+    rows(names.into_iter().map(|(id, row)| (id.to_string(), labelled(node, id, row))))
 }
 
 /// Returns both departed and current members.

@@ -2,7 +2,8 @@
 
 import { draw, h } from './dom.js';
 import { count } from './format.js';
-import { findLogs, readHistory } from './history.js';
+import { findLogs, readPages } from './history.js';
+import { TopicSummary } from './intervals.js';
 import { numberChart } from './plot.js';
 import { to } from './route.js';
 import { withSlashes } from './spelling.js';
@@ -31,11 +32,15 @@ export function capturedHistory(topic, realm, signal) {
     const current = (loading = new AbortController()).signal;
     draw(note, 'Loading …');
     try {
-      const { readings, isComplete } = await readHistory([{ name, realm, pattern: topic, since: since || undefined }], current);
-      const uncertain = readings.filter(({ isUncertain }) => isUncertain).length;
-      chart.update(readings);
-      draw(note, `${count(readings.length, 'message')} in the log ${name}`, uncertain > 0 && `, ${uncertain} of them with an uncertain time`, '.',
-        !isComplete && ' Later ones are not shown: choose a shorter range.');
+      const summary = new TopicSummary();
+      let uncertain = 0;
+      await readPages({ name, realm, pattern: topic, since: since || undefined }, (page) => {
+        for (const reading of page) summary.add(reading);
+        uncertain += page.filter(({ isUncertain }) => isUncertain).length;
+        return true;
+      }, current);
+      chart.update(summary);
+      draw(note, `${count(summary.count, 'message')} in the log ${name}`, uncertain > 0 && `, ${uncertain} of them with an uncertain time`, '.');
     } catch (error) {
       if (!current.aborted) draw(note, failure(error));
     }

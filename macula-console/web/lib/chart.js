@@ -15,6 +15,9 @@ const STEPS_MIN = 12;
 /** Maximum number of lines per chart. The lines with the highest peaks are drawn. */
 const LINES_MAX = 6;
 
+/** Time over which the legend averages a rate, because most sensors are silent during a single step. */
+const RATE_MS = 60_000;
+
 /** Value formatters by unit. @type {Record<string, (value: number) => string>} */
 const UNITS = {
   seconds: (value) => duration(value * 1000),
@@ -84,10 +87,17 @@ class Chart {
     const moment = (/** @type {number} */ at) => time(end_ms - (length - 1 - at) * step_ms);
     draw(this.times, moment(0), moment(this.pointed === null ? length - 1 : at));
     draw(this.legend, lines.map(({ name, values }, color) => {
-      const value = values[at - length + values.length] ?? null;
+      const isAveraged = this.pointed === null && this.series?.unit?.endsWith('/s');
+      const value = isAveraged ? meanOf(values.slice(-Math.ceil(RATE_MS / step_ms))) : values[at - length + values.length] ?? null;
       return h('li', {}, h('span', { class: 'swatch', 'data-line': color }), name, ' ', h('strong', {}, value === null ? '–' : this.write(value)));
     }));
   }
+}
+
+/** @param {(number | null)[]} values */
+function meanOf(values) {
+  const known = values.filter((value) => value !== null);
+  return known.length ? known.reduce((sum, value) => sum + value) / known.length : null;
 }
 
 /**

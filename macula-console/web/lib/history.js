@@ -9,10 +9,6 @@ import { levelsOf, matches, overlaps } from './patterns.js';
 /** A capture's durable subscription has this prefix before the name of its log. */
 const CAPTURE_PREFIX = '_capture.';
 
-/** Loading for display stops after this many messages, or characters of content. */
-const MESSAGES_MAX = 50_000;
-const CONTENT_MAX = 20_000_000;
-
 /** Returns whether a name belongs to the sites' reports about themselves. @param {string} name */
 export const isReport = (name) => name.includes('fleet') && levelsOf(name).includes('$fleet');
 
@@ -61,23 +57,10 @@ export async function readPages(query, take, signal) {
 }
 
 /**
- * Reads as much as a page can display, with an equal share for each query, and sorts it by time of publication.
- * @param {Query[]} queries
+ * Returns how far back a log reaches, or `undefined` if the node cannot tell, as with an older release.
+ * @param {string} name
+ * @param {string | undefined} realm
  * @param {AbortSignal} signal
- * @param {number} [factor] multiplies the limits
+ * @returns {Promise<import('../types.d.ts').LogUsage | undefined>}
  */
-export async function readHistory(queries, signal, factor = 1) {
-  /** @type {Reading[]} */
-  const readings = [];
-  let isComplete = true;
-  for (const query of queries) {
-    const lengthMax = readings.length + (factor * MESSAGES_MAX) / queries.length;
-    let room = (factor * CONTENT_MAX) / queries.length;
-    const take = (/** @type {Reading[]} */ page) => {
-      for (const { payload } of page) room -= JSON.stringify(payload).length;
-      return readings.push(...page) < lengthMax && room > 0;
-    };
-    if (!(await readPages(query, take, signal))) isComplete = false;
-  }
-  return { readings: readings.sort((a, b) => a.at_ms - b.at_ms), isComplete };
-}
+export const usageOf = (name, realm, signal) => get('/v1/logs/usage', { name, realm }, signal).catch(() => undefined);

@@ -7,6 +7,7 @@ import { openDialog } from './dialog.js';
 import { draw, h } from './dom.js';
 import { ago, bytes, count, time } from './format.js';
 import { input } from './form.js';
+import { TopicSummary } from './intervals.js';
 import { nameOf, node } from './names.js';
 import { isPattern } from './patterns.js';
 import { numberChart } from './plot.js';
@@ -50,7 +51,7 @@ export function messages(pattern, context) {
   let streams = 0;
   const note = h('div', { class: 'about' });
   const value = h('div', {});
-  const chart = numberChart();
+  const chart = numberChart('Chart', { isOptional: true });
   const list = messageTable(pattern, context, [filterField(pattern, context), realmChoice('topics', context),
     button('Pause', (event) => {
       isPaused = !isPaused;
@@ -73,7 +74,7 @@ export function messages(pattern, context) {
   const show = () => {
     if (!isPaused) {
       list.update(received);
-      if (isTopic) chart.update(received);
+      if (isTopic) chart.update(new TopicSummary(received));
     }
     const clear = clearButton({ pattern, name, realm, signal, done: onCleared });
     draw(value, retained && (isTopic ? retainedCard(retained, clear, context) : clear && h('p', {}, 'Some matching topics have retained values. ', clear)));

@@ -24,8 +24,17 @@ export function followNames() {
  */
 export const nameOf = (id) => names.get(id)?.label ?? names.get(id)?.name ?? short(id);
 
-/** Returns all current and recent members by id. */
-export const knownNodes = () => names;
+/** Returns all members and absent sites by id, without the retired ones. */
+export const knownNodes = () => new Map([...names].filter(([, { state }]) => state !== 'retired'));
+
+/** Returns the id of the known node that has this id or short id. @param {string} prefix */
+export const idStartingWith = (prefix) => (names.has(prefix) ? prefix : [...names.keys()].find((id) => id.startsWith(prefix)));
+
+/** Returns the scope in a node's certificate, `null` if it has none, or `undefined` if the node is unknown. @param {string} id */
+export function scopeOf(id) {
+  const known = names.get(id);
+  return known && known.state !== 'retired' ? known.scope ?? null : known?.scope;
+}
 
 /**
  * Renders a node's name and status without a link, for use inside another link.

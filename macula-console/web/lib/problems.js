@@ -5,6 +5,7 @@ import { h } from './dom.js';
 import { answerError, isPresent, lastSeen, quietFor } from './fleet.js';
 import { count, duration } from './format.js';
 import { icon } from './icons.js';
+import { explanation } from './sentences.js';
 import { prose, sentence } from './ui.js';
 
 /** @typedef {import('./dom.js').Child} Child */
@@ -24,7 +25,7 @@ const QUIET_MAX_MS = 24 * 3_600_000;
 
 /** Subjects of the health checks whose names do not explain themselves. */
 const SUBJECTS = new Map(Object.entries({
-  gateway: 'its devices or listeners', durable: 'its backlog', config: 'its settings', mesh: 'its connection to the mesh', store: 'its stored data',
+  gateway: 'its clients or listeners', durable: 'its backlog', config: 'its settings', mesh: 'its connection to the mesh', store: 'its stored data',
   group: 'its Raft group', state: 'shared state', files: 'open files', pubsub: 'message processing', rpc: 'calls',
 }));
 
@@ -33,7 +34,7 @@ const subjectsOf = (checks) => checks.map((name) => SUBJECTS.get(name) ?? `its $
 
 /** @param {HealthCheck} check @returns {Problem} */
 export const checkProblem = ({ status, message, mend }) =>
-  ({ tone: status === 'failed' ? 'failed' : 'warning', label: status === 'failed' ? 'unhealthy' : 'degraded', text: prose(sentence(message)), remedy: mend });
+  ({ tone: status === 'failed' ? 'failed' : 'warning', label: status === 'failed' ? 'unhealthy' : 'degraded', text: explanation(sentence(message)), remedy: mend });
 
 /** @param {Site} site @returns {Problem | undefined} */
 function absence(site) {
@@ -91,7 +92,7 @@ export function problemsOf(site, checks, handle = site.id) {
   if (error) problems.push({ tone: 'warning', label: 'no answer', text: prose(sentence(`It is online, but its health is unknown: ${error}`)), remedy: 'Run `macula_ctl health` on the board' });
   const quietMs = quietFor(site) ?? 0;
   if (quietMs > QUIET_MAX_MS) {
-    problems.push({ tone: 'warning', label: 'quiet', text: `It is online, but no device has published for ${duration(quietMs)}.`, remedy: 'Check the devices’ power and their network' });
+    problems.push({ tone: 'warning', label: 'quiet', text: `It is online, but no client has published for ${duration(quietMs)}.`, remedy: 'Check the devices’ power and their network' });
   }
   return problems;
 }

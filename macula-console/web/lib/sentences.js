@@ -2,7 +2,8 @@
 
 import { h } from './dom.js';
 import { id as short } from './format.js';
-import { knownNodes, node } from './names.js';
+import { idStartingWith, node } from './names.js';
+import { purposeOf } from './requests.js';
 import { spelled } from './spelling.js';
 import { prose } from './ui.js';
 
@@ -10,6 +11,12 @@ import { prose } from './ui.js';
 
 /** Matches node ids and directory keys. */
 const ID = /^[a-z2-7]{52}$/;
+
+/** Matches an id in a text. The node may have shortened it, and may have added a name in brackets. */
+const MENTION = /\b([a-z2-7]{52}|[a-z2-7]{10})\b( \([\w.-]+\))?/;
+
+/** Matches a topic in backticks: one that follows a right, has a wildcard, or belongs to a site. Keys have dots too. */
+const TOPIC = /(?<=(?:(?:publish|subscribe|durably) (?:to|on)|call|register|topic) `)[^`]+(?=`)|(?<=`)(?:sites\.[^`\s]+|[^`\s]+\.[#*](?:\.[^`\s]+)?)(?=`)/g;
 
 /** Sentences by event name, or by name and the value of `VARIANTS`. Braces stand for fields. */
 const TEMPLATES = new Map(Object.entries({
@@ -25,6 +32,20 @@ const TEMPLATES = new Map(Object.entries({
   node_revoked: 'The certificate of {node} was revoked',
   node_readmitted: '{node} was readmitted',
   site_retired: '{node} was retired',
+  site_renamed: '{from} was renamed to {to}',
+  board_moved: 'The card of {node} runs on other hardware',
+  clone_refused: 'A clone of {node} was refused: {clone}',
+  clone_adopted: 'A clone has become the board of {node}',
+  board_outbox_lost: 'The replaced board of {site} may not have delivered all its messages',
+  certificate_renewed: 'This node’s certificate was renewed',
+  advertised_name_resolved: 'The name {host} resolves to {addrs}',
+  'config_changed set': '{peer} set {key} to {value} until the next start',
+  'config_changed save': '{peer} set {key} to {value}',
+  'config_changed unset': '{peer} removed the saved value of {key}',
+  'config_changed_locally set': '{key} was set to {value} until the next start',
+  'config_changed_locally save': '{key} was set to {value}',
+  'config_changed_locally unset': 'The saved value of {key} was removed',
+  remote_admin_refused: '{peer} was refused remote administration: {reason}',
   'board_decided approve': 'The board {name} was approved by {user}',
   'board_decided replace': 'A new board for {name} was allowed by {user}',
   'board_decided cancel': 'The replacement of {name} was cancelled by {user}',
@@ -34,10 +55,10 @@ const TEMPLATES = new Map(Object.entries({
   policy_in_force: 'A policy with {rules} rules is in force',
   'user_changed false': 'The password of the user {user} was set',
   'user_changed true': 'The user {user} was removed',
-  client_connected: 'A device at {from} signed in as {user}',
-  client_refused: 'The device {client} at {from} was refused as user {user}: {reason}',
-  client_disconnected: 'The device {client} at {from} was disconnected: {reason}',
-  client_ended: 'A device of the user {user} at {from} lost its access: {reason}',
+  client_connected: 'A client at {from} signed in as {user}',
+  client_refused: 'The client {client} at {from} was refused as user {user}: {reason}',
+  client_disconnected: 'The client {client} at {from} was disconnected: {reason}',
+  client_ended: 'A client of the user {user} at {from} lost its access: {reason}',
   client_forbidden: 'The policy denied the user {user} the right {right} for {name}',
   door_opened: 'This node listens for clients on {at}',
   connection_opened: 'A connection with {peer} was opened',
@@ -48,7 +69,6 @@ const TEMPLATES = new Map(Object.entries({
   peer_forbidden: 'A request from {peer} was denied: {what}',
   reachability_changed: 'This node’s reachability is {result}',
   mesh_joined: 'This node joined the mesh through {through}',
-  remote_change: '{peer} requested {request} for {user}: {outcome}',
   service_connected: '{peer} connected to the service {service}',
   durable_gap: 'The subscription {name} missed messages from {peer}, {messages} in all',
   group_founded: 'This node founded the Raft group of the realm {realm}',
@@ -61,10 +81,28 @@ const TEMPLATES = new Map(Object.entries({
 }));
 
 /** The field that selects among the sentences of one event. */
-const VARIANTS = new Map(Object.entries({ board_decided: 'decision', policy_deployed: 'withdrawn', user_changed: 'is_removed' }));
+const VARIANTS = new Map(Object.entries({
+  board_decided: 'decision', config_changed: 'action', config_changed_locally: 'action', policy_deployed: 'withdrawn', user_changed: 'is_removed',
+}));
+
+/** The name of the account that runs a node. */
+const LOCAL_USER = "the node's user";
 
 /** Fields with an explanation, which ends the sentence. */
 const CAUSES = ['error', 'reason', 'cause', 'failure', 'refusal', 'refused', 'what'];
+
+/** Replaces the ids of known nodes with links. @param {string} text @returns {import('./dom.js').Child} */
+function withNames(text) {
+  const parts = text.split(MENTION);
+  return parts.map((part, at) => {
+    if (at % 3 === 0) return part;
+    const id = idStartingWith(parts[at - (at % 3) + 1]);
+    return id ? at % 3 === 1 && node(id) : part;
+  });
+}
+
+/** Renders a text from the node with the names of nodes, and with topics in the user's spelling. @param {string} text */
+export const explanation = (text) => prose(text.replace(TOPIC, spelled)).map((part) => (typeof part === 'string' ? withNames(part) : part));
 
 /**
  * Renders a field of an event, with node ids as links.
@@ -74,13 +112,24 @@ const CAUSES = ['error', 'reason', 'cause', 'failure', 'refusal', 'refused', 'wh
 export function fieldValue({ event, fields }, name) {
   const value = fields[name];
   if (['topic', 'pattern', 'procedure'].includes(name) || (event === 'client_forbidden' && name === 'name')) return h('code', {}, spelled(value));
-  if (!ID.test(value)) return CAUSES.includes(name) ? prose(value) : value;
-  return name !== 'key' || knownNodes().has(value) ? node(value) : h('span', { class: 'mono', title: value }, short(value));
+  if (event.startsWith('config_changed') && ['key', 'value'].includes(name)) return h('code', {}, value);
+  if (!ID.test(value)) return CAUSES.includes(name) ? explanation(value) : value;
+  return name !== 'key' || idStartingWith(value) ? node(value) : h('span', { class: 'mono', title: value }, short(value));
+}
+
+/** Renders another node's request to the admin API. @param {NodeEvent} event */
+function remoteChange(event) {
+  const { request = '', user, outcome = '' } = event.fields;
+  const purpose = purposeOf(request);
+  const subject = purpose?.value && [' (', fieldValue({ ...event, fields: { [purpose.field]: purpose.value } }, purpose.field), ')'];
+  return [fieldValue(event, 'peer'), ' asked this node ', purpose ? ['to ', purpose.text, subject] : ['for the change ', h('code', {}, request)],
+    user && user !== LOCAL_USER && [', on behalf of ', fieldValue(event, 'user')], !outcome.startsWith('2') && `, without success: ${outcome}`, '.'];
 }
 
 /** Renders an event. One without a template keeps the node's text, followed by its fields. @param {NodeEvent} event */
 export function eventSentence(event) {
   const { text, fields } = event;
+  if (event.event === 'remote_change') return remoteChange(event);
   const variant = VARIANTS.get(event.event);
   const parts = TEMPLATES.get(variant ? `${event.event} ${fields[variant]}` : event.event)?.split(/[{}]/);
   if (parts?.every((part, at) => at % 2 === 0 || fields[part])) return [parts.map((part, at) => (at % 2 ? fieldValue(event, part) : part)), '.'];

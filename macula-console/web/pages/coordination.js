@@ -5,11 +5,12 @@ import { contentField, line, typed } from '../lib/contents.js';
 import { draw, h } from '../lib/dom.js';
 import { form, input } from '../lib/form.js';
 import { bytes, count, duration, id as short, number, time } from '../lib/format.js';
+import { usageOf } from '../lib/history.js';
 import { rows } from '../lib/live.js';
 import { node } from '../lib/names.js';
 import { inRealm, realmChoice } from '../lib/realms.js';
 import { to } from '../lib/route.js';
-import { follow } from '../lib/stream.js';
+import { follow, poll } from '../lib/stream.js';
 import { table } from '../lib/table.js';
 import { folded, tabs } from '../lib/tabs.js';
 import { badge, card, empty, facts, failure, field } from '../lib/ui.js';
@@ -23,6 +24,10 @@ import { badge, card, empty, facts, failure, field } from '../lib/ui.js';
 
 /** Maximum number of log entries displayed. */
 const ENTRIES_MAX = 1000;
+
+/** Maximum number of logs whose reach is shown, and the interval between the requests for it. */
+const USAGES_MAX = 50;
+const USAGE_PERIOD_MS = 30_000;
 
 /** @type {import('../types.d.ts').Page} */
 export default {
@@ -44,7 +49,7 @@ function openAll(root, context) {
   const group = h('div', { class: 'cards' });
   const note = h('div', {});
   const shown = params.get('show');
-  const { view, list } = shown === 'locks' ? locks() : shown === 'logs' ? logs(realm) : elections();
+  const { view, list } = shown === 'locks' ? locks() : shown === 'logs' ? logs(realm, signal) : elections();
   draw(root, realmChoice('coordination', context), group,
     tabs('coordination', context, [['elections', 'Elections'], ['locks', 'Locks'], ['logs', 'Logs']]),
     shown === 'logs' && folded('New log', createLog(realm)), note, list.element);
@@ -121,21 +126,37 @@ function locks() {
   return { view: 'locks', list };
 }
 
-/** @param {string} [realm] */
-function logs(realm) {
+/** @param {string | undefined} realm @param {AbortSignal} signal */
+function logs(realm, signal) {
+  /** @type {Map<string, import('../types.d.ts').LogUsage | undefined>} */
+  const usages = new Map();
+  const reach = (/** @type {Log} */ { log }) => (usages.get(log)?.oldest_ms ? usages.get(log) : undefined);
   const list = table({
     label: 'Logs',
     columns: /** @type {import('../lib/table.js').Column<Log>[]} */ ([
       { title: 'Log', show: (row) => row.log, kind: 'mono' },
       { title: 'Entries', show: (row) => number(row.next - row.first), by: (row) => row.next - row.first, kind: 'number', width: '7rem' },
       { title: 'Size', show: (row) => bytes(row.bytes), by: (row) => row.bytes, kind: 'number', width: '7rem' },
+      { title: 'Holds', show: (row) => reach(row)?.holds, by: (row) => -(reach(row)?.oldest_ms ?? Number.MAX_SAFE_INTEGER), kind: 'number', width: '10rem' },
       { title: 'Retention', show: (row) => limits(row.retention), wide: true },
     ]),
     key: (row) => row.log,
     href: (row) => to('coordination', ['log', row.log], { realm }),
     empty: empty('No logs yet. Appending an entry creates one.'),
   });
-  return { view: 'logs', list };
+  const readUsages = async (/** @type {AbortSignal} */ seen) => {
+    for (const { log } of list.all.toSorted((a, b) => b.bytes - a.bytes).slice(0, USAGES_MAX)) usages.set(log, await usageOf(log, realm, seen));
+  };
+  // The table redraws only rows that it has not seen.
+  const take = () => list.update(list.all.map((row) => ({ ...row })));
+  let isPolled = false;
+  const update = (/** @type {Iterable<Log>} */ all) => {
+    list.update(all);
+    if (isPolled || !list.all.length) return;
+    isPolled = true;
+    poll(USAGE_PERIOD_MS, readUsages, { take, fail: take }, signal);
+  };
+  return { view: 'logs', list: { element: list.element, update } };
 }
 
 /** @param {Log['retention']} retention */

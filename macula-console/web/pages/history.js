@@ -5,22 +5,25 @@ import { content, line } from '../lib/contents.js';
 import { csvCell, payloadCells, saveCsv } from '../lib/csv.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
+import { measuresOf } from '../lib/fields.js';
 import { knownSites, scopePrefix } from '../lib/fleet.js';
-import { count, number, time } from '../lib/format.js';
-import { findLogs, queryTime, readHistory, readPages } from '../lib/history.js';
+import { bytes, count, nodeNow, number, time } from '../lib/format.js';
+import { findLogs, queryTime, readPages, usageOf } from '../lib/history.js';
 import { sortable, sorted } from '../lib/order.js';
 import { levelsOf } from '../lib/patterns.js';
-import { numberChart, numbersOf } from '../lib/plot.js';
+import { numberChart } from '../lib/plot.js';
 import { finding } from '../lib/problems.js';
 import { realmChoice } from '../lib/realms.js';
 import { here, note, to } from '../lib/route.js';
 import { withSlashes } from '../lib/spelling.js';
 import { table } from '../lib/table.js';
 import { button, card, failure } from '../lib/ui.js';
-import { midnight, selectionForm, WHOLE_MESH } from './history/selection.js';
+import { Results } from './history/results.js';
+import { ALL_SITES, midnight, selectionForm, WHOLE_MESH } from './history/selection.js';
 
 /** @typedef {import('../types.d.ts').CapturedReading} Reading */
-/** @typedef {Reading & {series: string, name: string}} SiteReading `series` is the site, and `name` the topic there */
+/** @typedef {import('../types.d.ts').LogUsage} LogUsage */
+/** @typedef {import('./history/results.js').SiteReading} SiteReading */
 /** @typedef {import('../lib/history.js').Query} Query */
 /** @typedef {import('./history/selection.js').Selection} Selection */
 
@@ -28,8 +31,14 @@ import { midnight, selectionForm, WHOLE_MESH } from './history/selection.js';
 const CHIPS_MAX = 8;
 const COMPLETIONS_MAX = 500;
 
-/** Maximum multiple of the usual number of readings that the user can load. */
-const FACTOR_MAX = 8;
+/** Minimum time between two drawings while the readings are loading. */
+const REDRAW_MS = 500;
+
+/** Maximum number of sites that are named for having used up their share of a log. */
+const FULL_SITES_MAX = 6;
+
+/** Maximum number of topics whose site and name are remembered. */
+const PLACES_MAX = 10_000;
 
 /** @type {import('../lib/table.js').Column<SiteReading>[]} */
 const COLUMNS = [
@@ -61,7 +70,9 @@ function openHistory(root, context, scopes, prefix) {
   const realm = params.get('realm') ?? undefined;
   const { element, selection, change } = selectionForm(params, scopes, load);
   const status = h('div', { class: 'notes', role: 'status' });
+  const reach = h('div', { class: 'notes' });
   const topics = h('div', { class: 'summary' });
+  const omitted = h('div', { class: 'notes' });
   const chart = numberChart('Chart', { field: params.get('field') ?? '', onField: (field) => note('field', field) });
   const list = table({
     label: 'Readings', columns: COLUMNS.filter(({ title }) => scopes.length > 0 || title !== 'Site'), sort: [0, 'descending'],
@@ -79,25 +90,74 @@ function openHistory(root, context, scopes, prefix) {
   /** @type {Query[]} */
   let queries = [];
   let loading = new AbortController();
+  let results = new Results();
+  /** The time before which the logs have nothing. */
+  let oldestMs = 0;
   context.actions(realmChoice('history', context), button('Refresh', () => load()), save);
-  root.append(element, status, topics, chart.element, list.element);
+  root.append(element, status, reach, topics, chart.element, omitted, list.element);
 
-  function show(/** @type {SiteReading[]} */ readings) {
-    const names = topicsOf(readings);
-    chart.update(readings.filter(({ name }) => name === names[0]), names[0]);
-    list.element.hidden = save.disabled = !readings.length;
-    list.update(readings);
+  function drawChart() {
+    // An axis that began before the log, or ended in the future, would squeeze the readings.
+    const period = { start: Math.max(midnight(selection.from), oldestMs), end: Math.min(midnight(selection.to, 1), nodeNow()) };
+    chart.update(results.summary, { title: results.topic, period });
+  }
+
+  function show() {
+    const { rows } = results;
+    const names = results.topics();
+    drawChart();
+    list.element.hidden = save.disabled = !rows.length;
+    list.update(rows);
+    draw(omitted, rows.length < results.count && h('p', { class: 'about' }, `The table has the newest ${number(rows.length)}. The CSV file has all of them.`));
     draw(topics, selection.topic && button('All topics', () => change({ topic: '' }), { class: 'chip' }), names.length > 1 && [
       names.slice(0, CHIPS_MAX).map((topic) => button(topic, () => change({ topic }), { class: 'chip mono wrap' })),
       names.length > CHIPS_MAX && h('small', {}, `and ${number(names.length - CHIPS_MAX)} more`),
       h('datalist', { id: 'found-topics' }, names.slice(0, COMPLETIONS_MAX).map((value) => h('option', { value })))]);
   }
 
-  async function load(factor = 1) {
+  /** Reads the queries into the results. Returns false if the user has stopped that. @param {AbortSignal} current */
+  async function read(current) {
+    const locate = locator(selection, prefix);
+    let isStopped = false;
+    let drawnMs = Date.now();
+    const take = (/** @type {Reading[]} */ page) => {
+      current.throwIfAborted();
+      results.add(page.map(locate));
+      if (Date.now() - drawnMs >= REDRAW_MS) {
+        drawChart();
+        draw(status, h('p', { class: 'about' }, `Loading … ${number(results.count)} so far. `, button('Stop', () => (isStopped = true), { class: 'compact' })));
+        drawnMs = Date.now();
+      }
+      return !isStopped;
+    };
+    try {
+      for (const query of queries) if (!(await readPages(query, take, current))) return false;
+      return true;
+    } finally {
+      if (!current.aborted) {
+        results.finish();
+        show();
+      }
+    }
+  }
+
+  /** @param {AbortSignal} current */
+  async function showReach(current) {
+    const usages = await Promise.all([...new Set(queries.map(({ name }) => name))].map((name) => usageOf(name, realm, current)));
+    if (current.aborted) return;
+    oldestMs = Math.min(...usages.map((usage) => usage?.oldest_ms ?? 0));
+    draw(reach, usages.map((usage) => usage && reachOf(usage, selection)));
+    drawChart();
+  }
+
+  async function load() {
     loading.abort();
     loading = new AbortController();
     const current = AbortSignal.any([signal, loading.signal]);
-    show([]);
+    results = new Results();
+    oldestMs = 0;
+    show();
+    draw(reach);
     draw(status, h('p', { class: 'about' }, 'Loading …'));
     try {
       const period = periodOf(selection);
@@ -109,12 +169,11 @@ function openHistory(root, context, scopes, prefix) {
         logs.forEach((log) => offered.add(log));
         planned.push({ name: logs.find((log) => log === params.get('log')) ?? logs[0], realm, pattern, ...period });
       }
-      const { readings, isComplete } = await readHistory(planned, current, factor);
       queries = planned;
-      show(readings.map(locator(selection, prefix)));
-      const more = factor < FACTOR_MAX && button('Load more', () => load(2 * factor), { class: 'compact' });
-      draw(status, summaryOf(readings, planned, [...offered]), !isComplete && finding({ tone: 'warning', text: ['Later readings of this period are not shown. ', more],
-        remedy: 'Choose one topic, fewer sites or fewer days. The CSV file has all of them' }));
+      void showReach(current);
+      const isComplete = await read(current);
+      draw(status, summaryOf(results, planned, [...offered]), !isComplete && finding({ tone: 'warning', text: 'Loading was stopped, so readings of this period are missing.',
+        remedy: 'One topic, fewer sites or fewer days load faster' }));
     } catch (error) {
       if (!current.aborted) draw(status, failure(error));
     }
@@ -149,17 +208,20 @@ function locator({ sites: [first] }, prefix) {
     return { series, name: levels.join('/') };
   };
   return (reading) => {
+    if (places.size > PLACES_MAX) places.clear();
     if (!places.has(reading.topic)) places.set(reading.topic, placeOf(reading.topic));
     return { ...reading, ...places.get(reading.topic) };
   };
 }
 
-/** Returns the topics, starting with the one that has the most numeric readings. @param {SiteReading[]} readings */
-function topicsOf(readings) {
-  /** @type {Map<string, number>} */
-  const amounts = new Map();
-  for (const reading of readings) amounts.set(reading.name, (amounts.get(reading.name) ?? 0) + Math.sign(numbersOf(reading).size));
-  return sorted([...amounts], ([, amount]) => -amount).map(([name]) => name);
+/** Says how far back a log reaches, and which of the chosen sites have less. @param {LogUsage} usage @param {Selection} selection */
+function reachOf({ log, holds, bytes: size, oldest_ms, sites }, { sites: chosen }) {
+  if (!oldest_ms) return null;
+  const isChosen = (/** @type {string} */ site) => [site, ALL_SITES, WHOLE_MESH].some((it) => chosen.includes(it));
+  const full = sites.filter(({ site, is_full }) => is_full && isChosen(site));
+  const named = full.slice(0, FULL_SITES_MAX).map(({ site, oldest_ms: since }, at) => [at > 0 && ', ', site, since ? [' (back to ', time(since), ')'] : null]);
+  return h('p', { class: 'about wrap' }, `The log “${log}” holds ${holds} in ${bytes(size)}, back to `, time(oldest_ms), '.',
+    full.length > 0 && [' These sites have used up their share, and lose their oldest readings: ', named, full.length > named.length && ` and ${number(full.length - named.length)} more`, '.']);
 }
 
 /** @param {string} pattern */
@@ -167,13 +229,12 @@ const notCaptured = (pattern) => card('No history is kept',
   h('p', {}, 'No log captures ', h('code', { class: 'wrap' }, pattern), '. To keep these messages from now on, run this at a server, with a name for the new log:'),
   command(shell('macula_ctl', 'log', 'capture', 'NAME', pattern)));
 
-/** @param {Reading[]} readings @param {Query[]} queries @param {string[]} logs */
-function summaryOf(readings, queries, logs) {
+/** @param {Results} results @param {Query[]} queries @param {string[]} logs */
+function summaryOf({ count: amount, uncertain }, queries, logs) {
   const read = new Set(queries.map(({ name }) => name));
-  const uncertain = readings.filter(({ isUncertain }) => isUncertain).length;
   const link = (/** @type {string} */ log) => [' ', h('a', { href: to('history', [], { ...Object.fromEntries(here().params), log }) }, `Search the log ${log}`)];
-  return h('p', { class: 'about' }, `${count(readings.length, 'reading')} in the log “${[...read].join('”, “')}”`, uncertain > 0 && `, ${number(uncertain)} of them with an uncertain time`, '. ',
-    readings.length ? 'Times are in this browser’s time zone.' : 'Try other days. The topic is the one that the devices use, and an offline site sends its readings when it returns.',
+  return h('p', { class: 'about' }, `${count(amount, 'reading')} in the log “${[...read].join('”, “')}”`, uncertain > 0 && `, ${number(uncertain)} of them with an uncertain time`, '. ',
+    amount ? 'Times are in this browser’s time zone.' : 'Try other days. The topic is the one that the devices use, and an offline site sends its readings when it returns.',
     logs.filter((log) => !read.has(log)).map(link));
 }
 
@@ -190,7 +251,7 @@ async function exportRows(queries, locate, field, onProgress, signal) {
   const row = (/** @type {SiteReading} */ reading) => {
     const { at_ms, series, name, encoding, payload, text, isUncertain } = reading;
     const written = encoding === 'json' ? text ?? JSON.stringify(payload) : payload;
-    return `${[queryTime(at_ms), csvCell(series), csvCell(name), numbersOf(reading).get(field), ...payloadCells(written, encoding === 'base64'), isUncertain].join()}\r\n`;
+    return `${[queryTime(at_ms), csvCell(series), csvCell(name), measuresOf(reading).get(field)?.value, ...payloadCells(written, encoding === 'base64'), isUncertain].join()}\r\n`;
   };
   let rows = 0;
   for (const query of queries) {

@@ -15,7 +15,8 @@ import { empty } from '../lib/ui.js';
  * @type {[string, Record<string, string>][]}
  */
 export const CHARTS = [
-  ['Messages', { macula_pubsub_published: 'published', macula_pubsub_delivered: 'delivered' }],
+  // A server stores its sites' readings for the history, without delivering them to a subscriber.
+  ['Messages', { macula_durable_received: 'stored from other nodes', macula_pubsub_published: 'published', macula_pubsub_delivered: 'delivered' }],
   ['Messages dropped', { macula_pubsub_dropped: 'dropped' }],
   ['Calls', { macula_rpc_calls_completed: 'completed' }],
   ['Call duration', { macula_rpc_call_seconds: '' }],

@@ -117,7 +117,7 @@ function figuresOf(sites) {
     figure(compact(value), `${noun}${value === 1 ? '' : 's'} ${state}`, page);
   return [
     figure(`${number(counted.filter(({ state }) => state === 'alive').length)} of ${number(counted.length)}`, 'sites online', 'sites'),
-    amount(sum(clientsOf), 'device', 'connected', 'clients'),
+    amount(sum(clientsOf), 'client', 'connected', 'clients'),
     amount(sum(({ outbox }) => outbox?.messages ?? 0), 'message', 'waiting', 'sites'),
     amount(sum(({ lost_messages }) => lost_messages ?? 0), 'message', 'reported lost', 'sites'),
   ];
@@ -140,7 +140,7 @@ function tile({ site, problems: [problem] }) {
   const activity = site.is_self ? 'this node' : quietMs !== undefined && (quietMs < ACTIVE_MS ? 'publishing' : `quiet for ${duration(quietMs)}`);
   return h('li', { 'data-key': site.id }, h('a', { href: to('sites', [site.id]) },
     h('strong', {}, siteName(site)), problem ? badge(problem.tone, problem.label) : badge(site.health ?? 'online'),
-    h('small', {}, isPresent(site) ? [count(site.clients ?? 0, 'device'), activity && [', ', activity]] : ['last seen ', lastSeen(site)])));
+    h('small', {}, isPresent(site) ? [count(site.clients ?? 0, 'client'), activity && [', ', activity]] : ['last seen ', lastSeen(site)])));
 }
 
 /** @param {Assessed[]} assessed */

@@ -1,4 +1,4 @@
-// The page of one site: its problems first, then its devices and values, and its technical details last.
+// The page of one site: its problems first, then its clients and values, and its technical details last.
 
 import { mayAdmit, revokeButton } from '../lib/admission.js';
 import { get } from '../lib/api.js';
@@ -120,9 +120,9 @@ function silenceOf(site, { devices, listeners, config, at_ms = nodeNow() }) {
   const published = devices.reduce((last, { last_message_ms }) => Math.max(last, last_message_ms ?? 0), site.last_message_ms ?? 0);
   if (at_ms - published < QUIET_MS) return undefined;
   const remedy = 'Check the devices’ power, and their settings for the broker';
-  if (!devices.some(({ client }) => client.from)) return { text: 'No device is connected.', remedy };
+  if (!devices.some(({ client }) => client.from)) return { text: 'No client is connected.', remedy };
   if (devices.some(({ client, last_message_ms }) => client.received && !last_message_ms)) return undefined;
-  return { text: published ? `Its devices have published nothing for ${duration(at_ms - published)}.` : 'Its devices are connected, but have published nothing.', remedy };
+  return { text: published ? `Its clients have published nothing for ${duration(at_ms - published)}.` : 'Its clients are connected, but have published nothing.', remedy };
 }
 
 /** @param {Site} site @param {Answers} answers @param {string} handle */

@@ -1,16 +1,18 @@
-// Users page: the gateway's users and their passwords.
+// Users page: the users of the fleet file, and those of this node's gateway with their passwords.
 
 import { del, get, put } from '../lib/api.js';
 import { openDialog } from '../lib/dialog.js';
 import { draw, h } from '../lib/dom.js';
 import { form, input } from '../lib/form.js';
+import { number } from '../lib/format.js';
 import { to } from '../lib/route.js';
 import { session } from '../lib/session.js';
 import { poll } from '../lib/stream.js';
 import { table } from '../lib/table.js';
-import { button, empty, failure, field, toast } from '../lib/ui.js';
+import { button, empty, failure, field, prose, toast } from '../lib/ui.js';
 
 /** @typedef {{name: string}} User */
+/** @typedef {import('../types.d.ts').FleetUser} FleetUser */
 /** @typedef {{signal: AbortSignal, reload: () => Promise<void>}} Editing */
 
 /** Interval between refreshes of the list. */
@@ -39,14 +41,41 @@ export default {
     const list = table({
       label: 'Users', columns, key: ({ name }) => name, filter: 'Filter users',
       tools: session.isOperator && button('Add user', () => setPassword(null, editing), { class: 'main' }),
-      empty: empty('No user has a password.'),
+      empty: empty('No user has a password at this node.'),
     });
     const about = h('p', { class: 'about' }, 'These users sign in to this node’s gateway with a password. Each gateway reads its own users file. ',
       h('a', { href: to('access') }, 'The policy'), ' decides what they may do.', !session.isOperator && ' Changes require the operator role.');
-    root.append(about, note, list.element);
+    const fleet = h('div', { class: 'stack', hidden: true });
+    const showFleet = (/** @type {Node[]} */ parts) => {
+      fleet.hidden = !parts.length;
+      fleet.append(...parts);
+    };
+    root.append(fleet, about, note, list.element);
+    // An older release lacks the route.
+    get('/v1/fleet/users', {}, signal).then((users) => showFleet(fleetUsers(users)), (error) => error.status === 404 || signal.aborted || showFleet([failure(error)]));
     poll(PERIOD_MS, (seen) => get('/v1/users', {}, seen), { take, fail }, signal);
   },
 };
+
+/** @param {FleetUser} user */
+function sitesOf({ sites, site_count }) {
+  const others = site_count - sites.length;
+  return site_count ? `${sites.join(', ')}${others > 0 ? ` and ${number(others)} more` : ''}` : 'none yet';
+}
+
+/** Renders the users of the fleet file, and the heading that sets this node's apart from them. @param {FleetUser[]} users */
+function fleetUsers(users) {
+  if (!users.length) return [];
+  const list = table({
+    label: 'Users at the sites', rows: users, key: ({ name }) => name, filter: 'Filter the sites’ users', param: 'sites',
+    columns: [
+      { title: 'User', width: '30%', by: ({ name }) => name, show: ({ name }) => h('a', { href: to('clients', [], { q: name }), title: 'Show clients' }, name) },
+      { title: 'Sites', show: sitesOf },
+    ],
+  });
+  const about = 'These users are in the fleet file. Change them there, and run `macula_ctl fleet apply`. A user that was added at a site is listed in that site’s console.';
+  return [h('h2', {}, 'At the sites'), h('p', { class: 'about' }, prose(about)), list.element, h('h2', {}, 'At this node')];
+}
 
 /**
  * Opens the dialog that adds a user or changes a password.

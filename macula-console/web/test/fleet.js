@@ -119,7 +119,7 @@ describe('a fleet of three sites', () => {
   test('is everything fine?', async (context) => {
     const { tab, faults } = await openOverview(context);
     await tab.getByText('Everything is fine.').waitFor();
-    await tab.getByRole('link', { name: '3 devices connected' }).waitFor();
+    await tab.getByRole('link', { name: '3 clients connected' }).waitFor();
     await checkBothSizes(tab, 'fleet-overview');
     await show(tab, 'events', 'van received a certificate.');
     await checkBothSizes(tab, 'fleet-events');
@@ -152,10 +152,10 @@ describe('a fleet of three sites', () => {
     await tab.locator('.finding').first().getByText('locked out').waitFor();
     await tab.getByText('Correct its password').waitFor();
     await tab.locator('.devices').getByText(/"fridge" at 127.0.0.1 was refused/).waitFor();
-    const published = await tab.getByRole('table', { name: 'Devices' }).getByRole('cell').nth(4).locator('time').getAttribute('datetime');
+    const published = await tab.getByRole('table', { name: 'Clients' }).getByRole('cell').nth(4).locator('time').getAttribute('datetime');
     const { entries: [{ message }] } = await server.get('/v1/logs/history?name=readings&pattern=sites.van.door');
     assert.ok(Math.abs(Date.parse(published ?? '') - message.published_ms) < 8000, `the last message is dated ${published}`);
-    await tab.getByRole('row', { name: 'meter/Küche' }).getByText('"watts":600').waitFor();
+    await tab.getByRole('row', { name: 'meter/Küche' }).getByText('watts 600').waitFor();
     await tab.locator('.services').getByText('macula_ctl ssh USER@van').waitFor();
     await tab.locator('.services').getByText('mosquitto_pub').waitFor();
     await checkBothSizes(tab, 'fleet-site');
@@ -169,7 +169,7 @@ describe('a fleet of three sites', () => {
     await server.ask('PUT', '/v1/fleet', { text: `${text}[site.van]\ngateway.rate_messages_max = 500\n` });
     const { tab, faults, click } = await openOverview(context);
     await click(tab.locator('.attention').getByRole('link', { name: 'van' }));
-    for (const text of ['Check its power and its uplink', '1 device was connected', '"watts":600', 'It gets the settings when it returns', 'gateway.rate_messages_max = 500']) {
+    for (const text of ['Check its power and its uplink', '1 client was connected', 'watts 600', 'It gets the settings when it returns', 'gateway.rate_messages_max = 500']) {
       await tab.getByText(text).waitFor();
     }
     await checkBothSizes(tab, 'fleet-site-missing');
@@ -211,9 +211,50 @@ describe('a fleet of three sites', () => {
     context.after(close);
     await tab.locator('.tiles').getByRole('link', { name: 'home' }).click();
     await buttonOf(tab, 'meter').waitFor();
-    await tab.getByText('"watts":200').waitFor();
+    await tab.getByText('watts 200').waitFor();
     assert.equal(await tab.getByRole('button', { name: /^(Add|Replace|Retire)/ }).count(), 0);
     assert.deepEqual(faults.filter((fault) => !fault.includes('401')), []);
+  });
+
+  test('the users of the fleet file are listed with their sites', async (context) => {
+    const { tab, faults } = await openOverview(context);
+    await show(tab, 'users', 'At the sites');
+    await tab.getByRole('row', { name: 'sensor' }).getByText('home, shop, van').waitFor();
+    await checkBothSizes(tab, 'fleet-users');
+    assert.deepEqual(faults, []);
+  });
+
+  test('a command is not among a site’s values', async (context) => {
+    const { tab, faults } = await openOverview(context);
+    const command = (/** @type {string} */ topic, /** @type {string} */ payload) => server.post('/v1/publish', { topic: `sites.home.${topic}`, encoding: 'text', payload });
+    await command('door', 'open sesame');
+    await show(tab, `sites/${boards.home.id}`, 'watts 200');
+    await command('lamp', JSON.stringify({ [MARKUP]: MARKUP }));
+    const commands = tab.getByRole('table', { name: 'Commands' });
+    for (const text of ['open sesame', 'lamp']) await commands.getByText(text).waitFor();
+    const values = await tab.getByRole('table', { name: 'Values' }).innerText();
+    assert.ok(/door\s+closed/.test(values) && !/sesame|lamp/.test(values) && values.includes('air.celsius -1.5'), values);
+    await checkBothSizes(tab, 'fleet-site-commands');
+    assert.deepEqual([await tab.locator('img, #injected').count(), faults], [0, []]);
+  });
+
+  test('the overview counts readings, and the chart draws states and quoted numbers or says why not', async (context) => {
+    const { tab, faults } = await openOverview(context);
+    const plug = await signIn(boards.home, 'plug', 'sensor', PASSWORD);
+    const messages = { power: ['ON', 'off', 'ON'], contact: ['{"shut":true}', '{"shut":false}'], volts: ['{"v":"229.5"}', '{"v":"n/a"}', '{"v":"231"}'], note: [MARKUP] };
+    for (const [topic, payloads] of Object.entries(messages)) for (const payload of payloads) await plug.publish(topic, payload);
+    await tab.locator('.legend li', { hasText: /stored from other nodes (?!0\/s)\d/ }).waitFor();
+    await until('the history has them', async () => (await server.get('/v1/logs/history?name=readings&pattern=sites.home.note')).entries.length);
+    for (const [topic, text, line] of [['power', '3 readings', 'ON OFF ON'], ['contact', '2 readings', 'false false true'], ['volts', 'leaves out 1 message', '231 229.5 231']]) {
+      await show(tab, `history?sites=home&topic=${topic}`, text);
+      assert.deepEqual(await chartLines(tab), [`home ${line}`]);
+    }
+    await show(tab, 'history?sites=home&topic=note', 'There is no chart');
+    await tab.getByText('The log “readings” holds').waitFor();
+    await checkBothSizes(tab, 'fleet-history-text');
+    await show(tab, 'coordination?show=logs', 'readings');
+    await tab.getByRole('row', { name: 'readings' }).getByRole('cell').nth(3).getByText(/\w/).waitFor();
+    assert.deepEqual([await tab.locator('img, #injected').count(), faults], [0, []]);
   });
 
   test('how do I add a site?', async (context) => {
@@ -303,21 +344,70 @@ test('the pages of a generated fleet of 200 sites lead to its problems', async (
   const devices = tab.locator('.devices tbody tr');
   assert.match(await devices.first().innerText(), /plug-11.*17/s, 'a device with refused messages comes first');
   await checkBothSizes(tab, '200-site');
-  await buttonOf(tab, 'Show all 12 devices').click();
+  await buttonOf(tab, 'Show all 12 clients').click();
   assert.equal(await devices.count(), 12);
   await tab.getByRole('link', { name: 'History', exact: true }).click();
   await buttonOf(tab, 'Yesterday').click();
   await tab.getByText('864 readings').waitFor();
+  await tab.getByText(/holds 30 days .* lose their oldest readings: barn-3 /).waitFor();
   await checkBothSizes(tab, '200-history');
 
   tab.setDefaultTimeout(BULK_TIMEOUT_MS);
   await tab.getByLabel('Choose a site').selectOption('All sites');
-  await tab.getByText('Later readings of this period are not shown.').waitFor();
+  await tab.getByText('57,312 readings').waitFor();
+  await tab.getByText('The table has the newest 50,000.').waitFor();
   await tab.getByText('the first 6 of 199 sites').waitFor();
   assert.equal((await downloaded(tab, () => buttonOf(tab, 'Export CSV').click())).length, 1 + 199 * 288);
-  await buttonOf(tab, 'Load more').click();
-  await tab.getByText('57,312 readings').waitFor();
   assert.deepEqual(faults, []);
+});
+
+test('the chart covers all readings of its period, also at a node that cannot tell how far its log reaches', async (context) => {
+  const { tab, faults } = await openGenerated(context, 10);
+  const total = 120_000;
+  await tab.route(/logs\/usage/, (route) => route.fulfill({ status: 404, json: { error: { code: 'not_found', message: 'no such route' } } }));
+  await tab.route(/logs\/history/, (route) => {
+    const query = new URL(route.request().url()).searchParams;
+    const from = Number(query.get('from'));
+    const [since, until] = ['since', 'until'].map((name) => Date.parse(query.get(name) ?? ''));
+    // The newest readings come first, as when a site's backlog arrives late.
+    const entries = Array.from({ length: 10_000 }, (_, at) => from + at).map((offset) => ({
+      offset, encoding: 'text', payload: String({ 0: 7, 3: 900, 119_990: -40 }[offset] ?? 20 + (offset % 5)),
+      message: { topic: 'sites.van-1.watts', publisher: '', published_ms: Math.floor(until - ((offset + 1) * (until - since)) / total) },
+    }));
+    return route.fulfill({ json: { entries, next: from + entries.length, end: total, first: 0 } });
+  });
+  tab.setDefaultTimeout(BULK_TIMEOUT_MS);
+  await show(tab, 'history?sites=van-1&from=2024-03-01&to=2024-03-30', '120,000 readings');
+  assert.deepEqual(await chartLines(tab), ['van-1 7 -40 900']);
+  await tab.getByText('the minimum and maximum of each 1 h').waitFor();
+  const band = await tab.locator('path.range').evaluate((/** @type {SVGPathElement} */ path) => {
+    const { width, height } = path.getBBox();
+    return { width, height, points: path.getAttribute('d')?.split('L').length ?? 0 };
+  });
+  assert.ok(band.width > 995 && band.height === 100 && band.points <= 1600, JSON.stringify(band));
+  await checkBothSizes(tab, 'history-month');
+  assert.deepEqual(faults.filter((fault) => !/404.*logs\/usage/.test(fault)), []);
+});
+
+test('events name nodes, requests and topics as an operator knows them', async (context) => {
+  const generated = generatedFleet(10);
+  const { id: van } = generated.members[1];
+  /** @type {[string, Record<string, string>, string][]} */
+  const cases = [
+    ['remote_change', { peer: van, user: '', request: 'PUT /v1/fleet', outcome: '200 OK' }, 'van-1 asked this node to apply a fleet file.'],
+    ['remote_change', { peer: van, user: 'anna', request: 'POST /v1/publish topic="a.b"', outcome: '403 Forbidden' },
+      'van-1 asked this node to publish a message (a/b), on behalf of anna, without success: 403 Forbidden.'],
+    ['fleet_applied', { user: van }, 'A fleet file was applied by van-1.'],
+    ['peer_forbidden', { peer: van, what: `node ${van.slice(0, 10)} (van-1) may not publish to \`sites.shop.door\`; see \`scope.export\`` },
+      'may not publish to sites/shop/door; see scope.export.'],
+  ];
+  const events = cases.map(([event, fields], number) => ({ number, at_ms: Date.now(), level: 'info', layer: 'node', event, text: event, fields }));
+  const served = await serveLarge(openMesh.nodes[0], generated.members, { ...generated, views: { ...generated.views, events: () => events.map((it) => [String(it.number), it]) } });
+  const { tab, close } = await openTab(browser);
+  context.after(() => close().then(served.close));
+  await tab.goto(served.address);
+  for (const [, , sentence] of cases) await tab.locator('.latest').getByText(sentence).waitFor();
+  assert.ok(!(await tab.locator('.latest').innerText()).includes(van.slice(0, 10)));
 });
 
 test('a generated fleet of 1,000 sites has small pages, and a site’s page asks no other site', async (context) => {

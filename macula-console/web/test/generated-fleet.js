@@ -75,6 +75,8 @@ export function generatedFleet(size) {
     [/^\/v1\/fleet\/sites\//, () => ({ version: 1, settings: SETTINGS, users: ['sensor'] })],
     [/^\/v1\/durable$/, () => [{ name: '_capture.readings', realm: 'default', patterns: ['sites.#'] }]],
     [/^\/v1\/logs\/history$/, (query) => history(sites, query, now)],
+    [/^\/v1\/logs\/usage$/, () => ({ log: 'readings', bytes: 3e9, oldest_ms: now - HISTORY_MS, holds: '30 days', per_site: true,
+      sites: [{ site: 'barn-3', entries: 8640, bytes: 1e9, oldest_ms: now - HISTORY_MS / 2, is_full: true }] })],
     [/devices$/, () => devices(DEVICES, now)],
     [/remote.*health$/, () => ({ checks: [LOCKED_OUT] })],
     [/remote.*events$/, () => event(2, 'client_refused', { user: '"sensor"', client: '"freezer"', from: '192.168.1.31', reason: 'wrong password' })[1]],
@@ -87,7 +89,7 @@ export function generatedFleet(size) {
     node: () => [['node', status]],
     sites: () => sites.map((site) => [site.id, site]),
     topics: () => [],
-    history: () => [['macula_pubsub_delivered', messages]],
+    history: () => [['macula_durable_received', messages]],
     events: () => [event(190, 'member_dead', { member: id(5) }), event(52, 'board_decided', { user: 'anna', name: 'barn-7', decision: 'approve' }),
       event(51, 'member_joined', { member: id(7) }), event(24, 'fleet_applied', { user: 'anna' }), event(6, 'member_back', { member: id(3) })],
   };

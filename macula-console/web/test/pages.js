@@ -505,7 +505,7 @@ test('the map shows sites, relays and each kind of path', async (context) => {
   await show(tab, 'members?q=relayed', 'via cloud-1');
   await tab.getByRole('link', { name: 'van' }).click();
   await tab.getByText('203.0.113.77').waitFor();
-  await tab.getByText('3 devices connected').waitFor();
+  await tab.getByText('3 clients connected').waitFor();
   assert.deepEqual(faults, []);
 });
 
@@ -550,7 +550,7 @@ for (const [name, options] of Object.entries(SCREENS)) {
 test('the overview and the list of 200 sites show what needs attention', async (context) => {
   const { tab, faults } = await openMap(context, fleet(200).map((member, at) => ({ ...member, state: at % 16 === 5 ? 'dead' : 'alive' })));
   await show(tab, 'overview', '14 sites need attention');
-  for (const name of ['187 of 200 sites online', '561 devices connected', '42 messages reported lost']) await tab.getByRole('link', { name }).waitFor();
+  for (const name of ['187 of 200 sites online', '561 clients connected', '42 messages reported lost']) await tab.getByRole('link', { name }).waitFor();
   await tab.locator('.attention li').first().getByText('42 messages lost').waitFor();
   await checkAccessibility(tab, 'overview-200');
   await tab.getByRole('link', { name: 'and 6 more' }).click();

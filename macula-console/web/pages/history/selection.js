@@ -4,7 +4,7 @@ import { draw, h } from '../../lib/dom.js';
 import { input } from '../../lib/form.js';
 import { day, nodeNow } from '../../lib/format.js';
 import { icon } from '../../lib/icons.js';
-import { SERIES_MAX } from '../../lib/plot.js';
+import { SERIES_MAX } from '../../lib/intervals.js';
 import { note } from '../../lib/route.js';
 import { button, field } from '../../lib/ui.js';
 

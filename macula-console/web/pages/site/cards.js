@@ -16,7 +16,10 @@ const FIRST_LOCAL_PORT = 8081;
 const SETTINGS_TONES = { current: 'ok', pending: 'none', refused: 'warning', rolled_back: 'warning' };
 
 /** @param {Site} site */
-export const settingsBadge = ({ settings }) => settings && badge(SETTINGS_TONES[settings], settings.replace('_', ' '));
+export function settingsBadge({ settings, own_keys = {} }) {
+  if (Object.keys(own_keys).length > 0) return badge('none', 'current + own keys');
+  return settings && badge(SETTINGS_TONES[settings], settings.replace('_', ' '));
+}
 
 /** Parses a value of the fleet file. Nearly all of them are also JSON. @param {string | undefined} toml */
 function parsed(toml) {
@@ -59,9 +62,13 @@ export function settingsCard(site, { config }, assigned) {
     return h('li', {}, h('code', {}, `${key} = ${value}`),
       actual && actual !== JSON.stringify(parsed(value)) && [' ', h('mark', {}, actual === 'null' ? 'not set at the site' : `the site has ${actual}`)]);
   };
+  const own = Object.entries(site.own_keys ?? {}).map(([key, place]) =>
+    h('li', {}, h('mark', {}, h('code', {}, key, config?.has(key) && ` = ${JSON.stringify(config.get(key))}`)), ' ', h('small', {}, place)));
   return card('Settings',
     h('p', {}, settingsBadge(site), ' ', isCurrent ? 'It has its part of the fleet file.' : site.settings === 'pending' ? pending : 'Its part of the fleet file is not in force.'),
     assigned && h('ul', { class: 'wrap' }, Object.entries(assigned.settings).map(item)),
+    own.length > 0 && [h('p', {}, 'These keys are not in the fleet file, but in force from the board’s own configuration. To end one, give it a value in the fleet file.'),
+      h('ul', { class: 'wrap' }, own)],
     assigned && h('p', { class: 'about wrap' }, `Users from the file: ${assigned.users.join(', ') || 'none'}`));
 }
 

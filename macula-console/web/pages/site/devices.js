@@ -1,4 +1,4 @@
-// A site's devices, with their last activity and their refusals.
+// A site's MQTT clients, with their last activity and their refusals. One client, such as a Zigbee bridge, may stand for many devices.
 
 import { addDeviceButton } from '../../lib/add-device.js';
 import { draw, h } from '../../lib/dom.js';
@@ -28,7 +28,7 @@ function lastMessage({ client, last_message_ms }) {
 
 /** @type {import('../../lib/table.js').Column<Device>[]} */
 const COLUMNS = [
-  { title: 'Device', kind: 'mono', show: ({ client }) => client.client || 'no id' },
+  { title: 'Client', kind: 'mono', show: ({ client }) => client.client || 'no id' },
   { title: 'User', wide: true, show: ({ client }) => client.user },
   { title: 'Address', kind: 'mono', wide: 'wider', show: ({ client }) => client.from },
   { title: 'Connection', wide: true, width: '13.5rem', show: ({ client }) => [client.from ? 'since ' : 'ended ', time(client.since_ms)] },
@@ -50,11 +50,11 @@ function summaryOf(site, { devices, devicesError, at_ms = 0 }) {
   const published = site.last_message_ms && [' Its last known message was ', ago(site.last_message_ms, ' ago'), '.'];
   if (devices) {
     const connected = devices.filter(({ client }) => client.from).length;
-    return [`${count(connected, 'device')} connected as of `, time(at_ms), isPresent(site) ? '.' : ', before the site went offline.', !connected && published];
+    return [`${count(connected, 'client')} connected as of `, time(at_ms), isPresent(site) ? '.' : ', before the site went offline.', !connected && published];
   }
   if (isPresent(site) && !devicesError) return 'Asking the site …';
   if (!site.reported_ms) return 'This node has never had an answer from the site.';
-  return [`${count(site.clients ?? 0, 'device was', 'devices were')} connected at its last answer, `, ago(site.reported_ms, ' ago'), '.', published];
+  return [`${count(site.clients ?? 0, 'client was', 'clients were')} connected at its last answer, `, ago(site.reported_ms, ' ago'), '.', published];
 }
 
 /** @param {string} id @param {AbortSignal} signal */
@@ -62,11 +62,11 @@ export function devicesCard(id, signal) {
   const summary = h('div', { class: 'notes' });
   const past = h('div', { class: 'notes' });
   const list = shortTable({
-    label: 'Devices', columns: COLUMNS, open: ({ client }) => openClient(client, signal),
+    label: 'Clients', columns: COLUMNS, open: ({ client }) => openClient(client, signal),
     key: ({ client }) => JSON.stringify([client.connection, client.user, client.client]),
   }, ({ client }) => `${client.client} ${client.user} ${client.from ?? 'offline'}`);
   return {
-    element: h('section', { class: 'card devices' }, h('header', {}, h('h2', {}, 'Devices'), addDeviceButton(signal, id)), summary, list.element, past),
+    element: h('section', { class: 'card devices' }, h('header', {}, h('h2', {}, 'Clients'), addDeviceButton(signal, id)), summary, list.element, past),
     update(/** @type {Site} */ site, /** @type {Answers} */ answers) {
       const { devices = [], devicesError, events = [] } = answers;
       const isFine = (/** @type {Device} */ { client }) => Number(Boolean(client.from) && !client.refused);
