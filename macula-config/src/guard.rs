@@ -29,7 +29,7 @@ const ADDRESSES: [&str; 9] = [
 ];
 
 /// The other keys that decide who is admitted, or where messages go.
-const ACCESS: [&str; 26] = [
+const ACCESS: [&str; 29] = [
     "admin.http_names",
     "admin.remote",
     "admin.site_metrics",
@@ -42,6 +42,9 @@ const ACCESS: [&str; 26] = [
     "gateway.ignore_unknown_users",
     "gateway.links_file",
     "gateway.origins",
+    "history.certificate_file",
+    "history.export_log",
+    "history.export_url",
     "plugins.enabled",
     "quic.alpn",
     "relay.enabled",

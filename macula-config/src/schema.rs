@@ -814,6 +814,21 @@ schema! {
         /// board that has any. The fleet file can turn it off.
         keep_listeners: bool = Kind::Flag, Some("false"), Change::Live;
     }
+
+    /// The [export](history.md#export) of a log to a time-series database.
+    history: HistorySection {
+        /// Address to which the node posts the log's messages as InfluxDB line protocol. Each new address gets the whole log.
+        export_url: Option<String> = Kind::Text(rule::DATABASE), None, Change::Live;
+
+        /// Name of the exported log, in the node's first realm.
+        export_log: String = Kind::Text(rule::LOG_NAME), Some("readings"), Change::Live;
+
+        /// TOML file with the database's `token`, or with a `username` and a `password`. It is read again after each failure.
+        credentials_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+
+        /// PEM file with the database's certificate or that of its CA. By default, the system's CAs are trusted.
+        certificate_file: Option<PathBuf> = Kind::Path, None, Change::Live;
+    }
 }
 
 /// Returns the index of a key in [`KEYS`].

@@ -9,10 +9,12 @@
 //! All writes are submitted as [`Batch`]es, which take effect in submission order across all groups. A batch
 //! may not be readable until it is durable, so a caller that needs the data earlier must cache it.
 //!
-//! This crate must not know what the stored bytes mean. `macula-consensus` re-exports its types.
+//! This crate must not know what the stored bytes mean, except for the topics by which it groups a shared log's entries.
+//! `macula-consensus` re-exports its types.
 
 #![warn(missing_debug_implementations)]
 
+mod blocks;
 mod catch_panic;
 mod clock;
 mod file;
@@ -36,10 +38,13 @@ mod region;
 mod replacement;
 mod reserve;
 mod runs;
+#[doc(hidden)]
+pub mod shares;
 mod staleness;
 mod stamp;
 mod tables;
 mod upkeep;
+mod usage;
 mod writer;
 
 use std::fmt;
@@ -49,10 +54,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+#[doc(hidden)]
+pub use self::blocks::{Block, PackedLog};
 pub use self::memory::{MemoryFaults, MemoryStore};
 pub use self::metrics::StoreMetrics;
 pub use self::redb::RedbStore;
 pub use self::stamp::mark_restored;
+pub use self::usage::SiteShare;
+#[doc(hidden)]
+pub use self::usage::{Eviction, Measurement};
 use macula_storage::{FREE_SPACE_HINT, is_out_of_space};
 pub use options::StoreOptions;
 
@@ -120,6 +130,10 @@ pub enum Write {
 }
 
 impl Write {
+    const fn changes_rules(&self) -> bool {
+        matches!(self, Self::LogPut { log, .. } if shares::is_rules_log(*log))
+    }
+
     fn bytes(&self) -> usize {
         const OVERHEAD: usize = 64;
         OVERHEAD
@@ -246,6 +260,10 @@ impl From<StoreError> for std::io::Error {
 
 /// Result of reading a range of log entries, each paired with its index.
 pub type Entries = Result<Vec<(u64, Bytes)>, StoreError>;
+
+/// The callback of [`LogStore::with_packed`].
+#[doc(hidden)]
+pub type PackedReader<'a> = &'a mut dyn FnMut(&PackedLog) -> Result<(), StoreError>;
 
 /// Persistent storage for Raft groups.
 ///
@@ -389,6 +407,21 @@ pub trait LogStore: Send + Sync + 'static {
         end: u64,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError>;
+
+    /// Returns whether the store compresses the entries of a log that has [rules](shares).
+    #[doc(hidden)]
+    fn packs_logs(&self) -> bool {
+        false
+    }
+
+    /// Calls `read` with the compressed part of a log, if it has one.
+    ///
+    /// # Errors
+    /// [`StoreError::Failed`] or [`StoreError::Damaged`] if it cannot be read, and the error of `read`.
+    #[doc(hidden)]
+    fn with_packed(&self, _group: GroupId, _log: u128, _read: PackedReader<'_>) -> Result<(), StoreError> {
+        Ok(())
+    }
 
     /// Returns the ids of the group's application logs that have entries.
     ///

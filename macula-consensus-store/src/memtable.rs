@@ -10,6 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::record::Changes;
+use crate::shares::is_rules_log;
 use crate::{GroupId, Slot, StoreError, Write};
 
 const SLOTS: usize = Slot::Part as usize + 1;
@@ -63,6 +64,12 @@ impl Memtable {
     pub(crate) fn removes(&self) -> bool {
         let is_cut = |span: &Span| span.left != Span::default().left;
         self.0.values().any(|delta| delta.is_cleared || delta.logs.values().any(is_cut))
+    }
+
+    /// Returns whether the changes include new rules for a log.
+    pub(crate) fn has_rules(&self) -> bool {
+        let is_new = |(log, span): (&u128, &Span)| is_rules_log(*log) && !span.added.is_empty();
+        self.0.values().any(|delta| delta.logs.iter().any(is_new))
     }
 
     /// Returns the value of a slot: `None` if the tables must be consulted, and `Some(None)` if it was
@@ -175,7 +182,7 @@ fn next<'a>(
 }
 
 /// Identifies a log of a group. It is the key prefix of the log's rows.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LogKey {
     pub group: GroupId,
     pub log: u128,

@@ -27,7 +27,8 @@ use crate::options::StoreOptions;
 use crate::reserve::{self, Reserve};
 use crate::tables::Tables;
 use crate::{
-    Batch, Entries, GroupId, LogStore, Slot, StoreError, StoreMetrics, Write, failure, file, replacement,
+    Batch, Entries, GroupId, LogStore, PackedReader, Slot, StoreError, StoreMetrics, Write, failure, file,
+    replacement,
 };
 
 /// Time that a caller waits for the store to reopen before it gets an error and retries later. Reopening may
@@ -506,6 +507,12 @@ impl LogStore for RedbStore {
         if batch.writes.contains(&Write::Forget) {
             self.damages.lock().remove(&batch.group);
         }
+        if batch.writes.iter().any(Write::changes_rules)
+            && let Some(directory) = self.path().and_then(Path::parent)
+            && let Err(error) = macula_files::upgrade::raise_format(directory)
+        {
+            tracing::warn!(%error, "could not record that earlier releases cannot read the logs");
+        }
         opened.write(batch)
     }
 
@@ -523,6 +530,14 @@ impl LogStore for RedbStore {
 
     fn log_entries(&self, group: GroupId, log: u128, from: u64, end: u64, bytes_max: usize) -> Entries {
         self.read(group, |tables| tables.entries(LogKey { group, log }, from..end.max(from), bytes_max))
+    }
+
+    fn packs_logs(&self) -> bool {
+        true
+    }
+
+    fn with_packed(&self, group: GroupId, log: u128, read: PackedReader<'_>) -> Result<(), StoreError> {
+        self.read(group, |tables| tables.with_packed(LogKey { group, log }, read))
     }
 
     fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError> {

@@ -16,9 +16,9 @@ use crate::frame::{open, seal};
 use crate::memtable::{EntryResult, LogKey, Span};
 use crate::{StoreError, failure};
 
-type Row = (u128, u128, u64);
+pub(crate) type RunKey = (u128, u128, u64);
 
-pub(crate) const RUNS: TableDefinition<'static, Row, &'static [u8]> = TableDefinition::new("runs");
+pub(crate) const RUNS: TableDefinition<'static, RunKey, &'static [u8]> = TableDefinition::new("runs");
 
 /// Maximum size of a row, unless a single entry is larger. With redb's overhead, it fills eight pages.
 const RUN_BYTES: usize = 32 * 1024 - 256;
@@ -26,7 +26,7 @@ const RUN_BYTES: usize = 32 * 1024 - 256;
 type Run = Vec<(u64, Bytes)>;
 
 impl LogKey {
-    const fn row(self, first: u64) -> Row {
+    const fn row(self, first: u64) -> RunKey {
         (self.group.0, self.log, first)
     }
 
@@ -51,7 +51,7 @@ impl LogKey {
     /// Returns the last row that starts before `end`.
     fn last_run(
         self,
-        table: &impl ReadableTable<Row, &'static [u8]>,
+        table: &impl ReadableTable<RunKey, &'static [u8]>,
         end: u64,
     ) -> Result<Option<Run>, StoreError> {
         let mut rows = table.range(self.row(0)..self.row(end)).map_err(failure)?;
@@ -62,7 +62,7 @@ impl LogKey {
     /// Returns a lazy iterator over a range of entries.
     pub(crate) fn entries(
         self,
-        table: &impl ReadableTable<Row, &'static [u8]>,
+        table: &impl ReadableTable<RunKey, &'static [u8]>,
         entries: Range<u64>,
     ) -> Result<impl Iterator<Item = EntryResult>, StoreError> {
         // The range may start in the middle of a row.
@@ -81,7 +81,7 @@ impl LogKey {
     /// Returns the index of the last entry in a range.
     pub(crate) fn last(
         self,
-        table: &impl ReadableTable<Row, &'static [u8]>,
+        table: &impl ReadableTable<RunKey, &'static [u8]>,
         entries: Range<u64>,
     ) -> Result<Option<u64>, StoreError> {
         let run = self.last_run(table, entries.end)?.unwrap_or_default();
@@ -89,7 +89,11 @@ impl LogKey {
     }
 
     /// Deletes a range of entries, splitting the rows at its ends.
-    fn clear(self, table: &mut Table<'_, Row, &'static [u8]>, entries: Range<u64>) -> Result<(), StoreError> {
+    pub(crate) fn clear(
+        self,
+        table: &mut Table<'_, RunKey, &'static [u8]>,
+        entries: Range<u64>,
+    ) -> Result<(), StoreError> {
         if entries.is_empty() {
             return Ok(());
         }
@@ -108,7 +112,7 @@ impl LogKey {
     /// Writes sorted entries into a range that is currently empty.
     fn write(
         self,
-        table: &mut Table<'_, Row, &'static [u8]>,
+        table: &mut Table<'_, RunKey, &'static [u8]>,
         entries: impl Iterator<Item = EntryResult>,
     ) -> Result<(), StoreError> {
         let mut run = Vec::new();
@@ -139,7 +143,7 @@ impl LogKey {
     /// Applies a log's pending changes to the table.
     pub(crate) fn change(
         self,
-        table: &mut Table<'_, Row, &'static [u8]>,
+        table: &mut Table<'_, RunKey, &'static [u8]>,
         span: &Span,
     ) -> Result<(), StoreError> {
         self.clear(table, 0..span.left.start)?;

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,13 +22,14 @@ use redb::{
     TableError, TableHandle as _, Value, WriteTransaction,
 };
 
+use crate::blocks::{BlockCache, PackedLog, Packer, Progress};
 use crate::clock::now;
 use crate::frame::{open, seal};
 use crate::journal::JournalPosition;
 use crate::memtable::{LogKey, Memtable, RAFT_LOG};
 use crate::record::Changes;
 use crate::runs::RUNS;
-use crate::{Entries, GroupId, Slot, StoreError, failure, fitting};
+use crate::{Entries, GroupId, PackedReader, Slot, StoreError, failure, fitting};
 
 /// Suspect groups, each with the reason.
 pub(crate) const SUSPECT_GROUPS: TableDefinition<'static, u128, &'static str> =
@@ -53,6 +54,9 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// Minimum interval between compactions, as a multiple of the last one's duration.
 const COMPACTION_INTERVAL_FACTOR: u32 = if cfg!(test) { 1 } else { 4 };
 
+/// Size of the deleted blocks from which a further deletion does not wait.
+const LARGE_DELETION_BYTES: u64 = 16 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Tables {
     /// Locked exclusively during compaction.
@@ -61,6 +65,8 @@ pub(crate) struct Tables {
     /// Locked after `database`.
     compactor: Mutex<Compactor>,
     unflushed: Mutex<Unflushed>,
+    /// The outcome of the last checkpoint's work on blocks.
+    packing: Mutex<Progress>,
     /// The error that stopped all writes. A failed sync is never retried.
     pub failed: OnceLock<StoreError>,
 }
@@ -80,6 +86,10 @@ struct Unflushed {
     all: Memtable,
     /// The changes that arrived since the running checkpoint started.
     since: Option<Memtable>,
+    /// Replaced together with `all`, so that it has no block whose changes have left the memtable.
+    blocks: Arc<BlockCache>,
+    /// Whether a log's rules have changed since the last checkpoint began.
+    has_new_rules: bool,
 }
 
 /// Maps a missing table to `None`. New stores and those of earlier versions lack some tables.
@@ -110,7 +120,8 @@ impl Tables {
         let fragmentation = Fragmentation { exist: true, next_compaction: now() };
         let database = RwLock::new(database);
         let fragmentation = Mutex::new(fragmentation);
-        Self { database, fragmentation, compactor, unflushed: Mutex::default(), failed: OnceLock::new() }
+        let (unflushed, packing) = Default::default();
+        Self { database, fragmentation, compactor, unflushed, packing, failed: OnceLock::new() }
     }
 
     /// Returns the database.
@@ -144,8 +155,9 @@ impl Tables {
     /// Adds batches to the memtable, making them visible to reads. They must be durable before they are
     /// acknowledged.
     pub(crate) fn take(&self, batches: impl Iterator<Item = Changes>) {
-        let Unflushed { all, since } = &mut *self.unflushed.lock();
+        let Unflushed { all, since, has_new_rules, .. } = &mut *self.unflushed.lock();
         for changes in batches {
+            *has_new_rules |= changes.1.iter().any(crate::Write::changes_rules);
             if let Some(since) = since {
                 since.take(changes.clone());
             }
@@ -157,6 +169,7 @@ impl Tables {
     pub(crate) fn freeze(&self) -> Memtable {
         let mut unflushed = self.unflushed.lock();
         unflushed.since = Some(Memtable::default());
+        unflushed.has_new_rules = false;
         unflushed.all.clone()
     }
 
@@ -164,12 +177,24 @@ impl Tables {
     pub(crate) fn flush(&self, frozen: &Memtable, start: Option<JournalPosition>) -> Result<(), StoreError> {
         self.put(frozen, start).inspect_err(|error| self.fail(error))?;
         let done = {
-            let Unflushed { all, since } = &mut *self.unflushed.lock();
-            std::mem::replace(all, since.take().unwrap_or_default())
+            let Unflushed { all, since, blocks, .. } = &mut *self.unflushed.lock();
+            (std::mem::replace(all, since.take().unwrap_or_default()), std::mem::take(blocks))
         };
         // Free the old memtable outside the lock.
         drop(done);
         Ok(())
+    }
+
+    /// Returns whether a checkpoint would delete entries because their log's rules have changed.
+    pub(crate) fn has_new_rules(&self) -> bool {
+        self.unflushed.lock().has_new_rules
+    }
+
+    /// Returns whether the last checkpoint has done only a part of a large change to blocks.
+    pub(crate) fn is_packing(&self) -> bool {
+        let has_new_rules = self.has_new_rules();
+        let packing = self.packing.lock();
+        !packing.unfinished.is_empty() || (has_new_rules && packing.freed_bytes >= LARGE_DELETION_BYTES)
     }
 
     /// Records a failure, which stops all further writes.
@@ -210,15 +235,17 @@ impl Tables {
     }
 
     fn put(&self, changes: &Memtable, start: Option<JournalPosition>) -> Result<(), StoreError> {
-        if changes.removes() {
-            self.fragmentation.lock().exist = true;
-        }
         let database = self.database()?;
         let mut transaction = database.begin_write().map_err(failure)?;
         transaction.set_durability(Durability::Immediate).map_err(failure)?;
         // Avoids a scan of the whole file when it is opened after a crash.
         transaction.set_quick_repair(true);
         put_all(&transaction, changes)?;
+        let unfinished = self.packing.lock().unfinished.clone();
+        let progress = Packer::run(&transaction, changes, &unfinished)?;
+        let removes = changes.removes() || changes.has_rules() || !unfinished.is_empty();
+        *self.packing.lock() = progress;
+        self.fragmentation.lock().exist |= removes;
         {
             let mut table = transaction.open_table(START).map_err(failure)?;
             let mut stored = transaction.open_table(DURABLE_START).map_err(failure)?;
@@ -231,7 +258,7 @@ impl Tables {
             }
         }
         transaction.commit().map_err(failure)?;
-        if changes.removes() {
+        if removes {
             self.compactor.lock().changed();
         }
         Ok(())
@@ -242,9 +269,23 @@ impl Tables {
 impl Tables {
     /// Queries the memtable and starts a read transaction that is consistent with the result.
     fn now<R>(&self, found: impl FnOnce(&Memtable) -> R) -> Result<(R, ReadTransaction), StoreError> {
+        self.with_unflushed(|unflushed| found(&unflushed.all))
+    }
+
+    fn with_unflushed<R>(
+        &self,
+        found: impl FnOnce(&Unflushed) -> R,
+    ) -> Result<(R, ReadTransaction), StoreError> {
         let database = self.database()?;
         let unflushed = self.unflushed.lock();
-        Ok((found(&unflushed.all), database.begin_read().map_err(failure)?))
+        Ok((found(&unflushed), database.begin_read().map_err(failure)?))
+    }
+
+    pub(crate) fn with_packed(&self, key: LogKey, read: PackedReader<'_>) -> Result<(), StoreError> {
+        let ((added, cache), below) = self.with_unflushed(|it| (it.all.bounds(key), it.blocks.clone()))?;
+        let Some(mut packed) = PackedLog::open(&below, key, cache)? else { return Ok(()) };
+        packed.is_outdated = added.is_some_and(|(first, _)| first < packed.end());
+        read(&packed)
     }
 
     pub(crate) fn slot(&self, group: GroupId, slot: Slot) -> Result<Option<Bytes>, StoreError> {
@@ -268,10 +309,13 @@ impl Tables {
 
     /// Returns the entries in `range` that fit in `bytes_max`, always including the first.
     pub(crate) fn entries(&self, key: LogKey, range: Range<u64>, bytes_max: usize) -> Entries {
-        let (page, below) = self.now(|memtable| memtable.page(key, range, bytes_max))?;
+        let ((page, cache), below) =
+            self.with_unflushed(|it| (it.all.page(key, range, bytes_max), it.blocks.clone()))?;
+        let packed = if key.log == RAFT_LOG { None } else { PackedLog::open(&below, key, cache)? };
+        let packed = packed.iter().flat_map(|packed| packed.entries(page.left.clone()));
         let table = below.open_table(RUNS).map_err(failure)?;
-        let below = key.entries(&table, page.left.clone())?;
-        fitting(page.over(below), bytes_max)
+        let recent = key.entries(&table, page.left.clone())?;
+        fitting(page.over(packed.chain(recent)), bytes_max)
     }
 
     /// Returns the ids of the group's application logs that have entries.

@@ -51,6 +51,7 @@ impl Writer {
     /// Writes batches until the queue is closed.
     pub(crate) fn run(mut self) {
         loop {
+            attributed(|| drop(self.unless_failed(Self::update_blocks)));
             match self.queue.next() {
                 Next::Write(waiting) => attributed(|| self.write(waiting)),
                 Next::Idle(waiting) => attributed(|| {
@@ -77,6 +78,13 @@ impl Writer {
             self.begin_checkpoint()?;
         }
         Ok(())
+    }
+
+    /// Starts a checkpoint that compresses or deletes the entries of a shared log, even if the store is never idle.
+    fn update_blocks(&mut self) -> Result<(), StoreError> {
+        let is_due = self.checkpoint.as_ref().is_none_or(JoinHandle::is_finished)
+            && (self.tables.is_packing() || (self.tables.has_new_rules() && self.upkeep.try_spend(now())));
+        if is_due { self.begin_checkpoint() } else { Ok(()) }
     }
 
     /// Brings the stamp up to date.

@@ -35,6 +35,7 @@ pub use api::delegated::{DelegatedLease, LeaseTarget};
 pub use api::election::{CallbackId, Election, ElectionChanges, ElectionView};
 pub use api::lock::{Lock, LockGuard};
 pub use api::log::{HistoryPage, Log, LogPage, LogTail};
+pub use api::shares::LogUsage;
 pub use config::{CoordinationConfig, Founding};
 pub use environment::CoordinationEnvironment;
 pub use error::CoordinationError;

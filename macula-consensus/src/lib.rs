@@ -38,7 +38,9 @@ pub use self::group::*;
 #[doc(inline)]
 pub use self::objects::*;
 pub use self::raft::*;
+#[doc(hidden)]
+pub use macula_consensus_store::PackedReader;
 pub use macula_consensus_store::{
-    Batch, Done, GroupId, LogStore, MemoryFaults, MemoryStore, RedbStore, Slot, StoreError, StoreMetrics,
-    StoreOptions, Write, mark_restored,
+    Batch, Done, GroupId, LogStore, MemoryFaults, MemoryStore, RedbStore, SiteShare, Slot, StoreError,
+    StoreMetrics, StoreOptions, Write, mark_restored,
 };

@@ -29,6 +29,7 @@ mod queue;
 mod queue_test;
 pub(crate) mod recovery;
 mod session;
+mod shares;
 mod snapshot;
 mod step;
 pub(crate) mod time_index;
@@ -53,6 +54,7 @@ pub use position::{
 };
 pub use query::{CandidateInfo, Counts, ElectionInfo, LockInfo, LogInfo, RequestInfo, SessionInfo};
 pub use recovery::LogRecovery;
+pub(crate) use shares::rules_write;
 pub use snapshot::SnapshotError;
 
 #[deprecated(since = "0.2.0", note = "renamed to `GrantStatus`")]

@@ -3,6 +3,7 @@
 mod appends;
 mod candidacy;
 pub(crate) mod codec;
+mod entries;
 mod error;
 mod follower_offset;
 mod group;

@@ -93,6 +93,7 @@ impl Admin {
                 .await;
         }));
         tokio::spawn(boxed(shared.rollout.clone().run()));
+        tokio::spawn(boxed(shared.history.clone().run()));
         let connections = TaskTracker::new();
         remote::serve(&shared, &connections);
         if let Some((listener, file)) = socket {

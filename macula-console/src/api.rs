@@ -35,6 +35,7 @@ mod mesh;
 mod network;
 mod plugins;
 mod queues;
+mod shares;
 mod sites;
 mod state;
 mod survey;
@@ -60,8 +61,8 @@ pub use durable::{
     DurablePull, Loss, Outbox, OutboxReport, SessionBacklog, WhenFull,
 };
 pub use events::{EventLevel, NodeEvent};
-pub(crate) use fleet::{FleetUser, SiteSettings};
 pub use fleet::{FleetInvite, RenameSite, SessionHandover, SiteRenamed, WaitingBoard};
+pub(crate) use fleet::{FleetUser, SiteSettings};
 pub use groups::{
     Abandoned, Append, AppendFenced, Appended, Election, ElectionEvent, ElectionView, Foreign, Group,
     InRealm, Lock, LockEvent, Log, LogLimits, Manage, Recover, Recovered, Resigned, RetainLog,
@@ -82,6 +83,7 @@ pub use queues::{
     Capture, Consumer, ConsumerPull, ConsumerSettle, DeleteConsumer, JobReceipt, OpenConsumer, StartCapture,
     StopCapture,
 };
+pub use shares::{DeleteLogSite, LogUsage, ShareLog, SiteShare};
 pub(crate) use sites::Device;
 pub use sites::{ClonedBoard, RetireSite, RetiredSubscription, ScrapeTarget, Site, SiteBacklog, SiteRetired};
 pub use state::*;

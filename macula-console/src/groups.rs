@@ -442,6 +442,7 @@ pub(crate) async fn retain(request: Request, Body(params): Body<api::RetainLog>)
         },
     };
     log.retain(retention).await?;
+    request.shared.history.wake();
     let api::LogLimits { entries, bytes, age_ms } = limits(retention);
     json(api::RetainLog { entries, bytes, age_ms, ..params })
 }

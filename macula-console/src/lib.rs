@@ -77,6 +77,7 @@ pub mod selection;
 mod serve;
 mod services;
 mod shared;
+mod shares;
 mod sites;
 mod socket_links;
 mod state;
@@ -90,6 +91,7 @@ pub use admin::Admin;
 pub use control::Control;
 pub use error::AdminError;
 pub use macula_fleet::{ApplyError, ApplyOptions, FleetRollout, SiteRollout};
+pub use macula_history::LineWriter;
 use macula_http::{answer, failure, input};
 #[cfg(windows)]
 pub use sys::pipe;

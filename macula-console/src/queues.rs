@@ -22,9 +22,9 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct OfLog {
     /// Log name.
-    name: String,
+    pub(crate) name: String,
     /// Realm name. Defaults to the node's first realm.
-    realm: Option<String>,
+    pub(crate) realm: Option<String>,
 }
 
 /// Query of `GET /v1/logs/history`.

@@ -32,7 +32,7 @@ use crate::serve;
 use crate::shared::Shared;
 use crate::{
     authz, clients, config, durable, events, fleet, groups, health, members, mesh, mesh_clients, messages,
-    node, openapi, plugins, previews, queues, retained, services, sites, state, survey, web,
+    node, openapi, plugins, previews, queues, retained, services, shares, sites, state, survey, web,
 };
 
 /// Maximum request size as a multiple of `pubsub.payload_bytes_max`. JSON escaping can inflate a payload up to sixfold.
@@ -61,6 +61,7 @@ impl Shared {
             sources,
             http_server: HttpServer::new(node),
             rollout,
+            history: macula_history::History::new(node),
             site_settings,
         })
     }
@@ -357,6 +358,14 @@ fn coordination_routes() -> Vec<Route> {
         ),
         post("/v1/logs/retain", OPERATOR, groups::retain, "Sets a log's retention limits."),
         post("/v1/logs/delete", OPERATOR, groups::delete_log, "Deletes a log."),
+        get(
+            "/v1/logs/usage",
+            VIEWER,
+            shares::usage,
+            "Returns the age of a log's entries, and each site's part.",
+        ),
+        post("/v1/logs/share", OPERATOR, shares::share, "Divides a log's size limit among its sites."),
+        post("/v1/logs/sites/delete", OPERATOR, shares::delete_site, "Deletes a site's entries from a log."),
         get("/v1/logs/captures", VIEWER, queues::captures, "Lists a log's capture, if it has one."),
         post("/v1/logs/captures", OPERATOR, queues::start_capture, "Stores matching messages in a log."),
         post("/v1/logs/captures/stop", OPERATOR, queues::stop_capture, "Ends a log's capture."),

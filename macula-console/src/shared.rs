@@ -32,5 +32,6 @@ pub(crate) struct Shared {
     pub(crate) sources: Sources,
     pub(crate) http_server: HttpServer,
     pub(crate) rollout: FleetRollout,
+    pub(crate) history: macula_history::History,
     pub(crate) site_settings: SiteSettings,
 }

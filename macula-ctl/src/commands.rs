@@ -26,6 +26,7 @@ pub(crate) mod import;
 pub(crate) mod inspect;
 mod lines;
 mod lock_run;
+mod log_shares;
 pub(crate) mod logs;
 pub(crate) mod manage;
 pub(crate) mod members;

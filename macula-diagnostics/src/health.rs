@@ -87,6 +87,8 @@ pub mod name {
     pub const STATE: &str = "state";
     /// The backlogs of durable subscriptions, and the disk that stores them.
     pub const DURABLE: &str = "durable";
+    /// The captured logs and their export.
+    pub const HISTORY: &str = "history";
 }
 
 /// Checks whose failure can only be fixed by restarting the process.

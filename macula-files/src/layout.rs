@@ -153,6 +153,8 @@ pub const ENTRIES: &[Entry] = {
         Entry::new(GROUPS_BACKUP_MARKER, "the time of their last backup", Disposable)
             .transient()
             .leaving(OnLeaving::SetAside),
+        Entry::new("export.json", "the position of a log's export to a database", Replaced)
+            .new_in_this_release(),
         Entry::new("state.redb", "shared state and retained values", Database).shared(),
         Entry::new("state.blobs", "the payloads of large retained values", Directory).shared(),
         Entry::new("state.role", "whether a node behind a NAT is a replica of shared state", Disposable),

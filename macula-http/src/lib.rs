@@ -14,6 +14,8 @@
 #![warn(missing_debug_implementations)]
 
 pub mod answer;
+#[doc(hidden)]
+pub mod client_tls;
 mod client_user;
 mod connection;
 mod connection_limits;

@@ -10,6 +10,7 @@ use macula::tunnel::{self, Proxy, ProxyError};
 use macula_gateway_core::hash::hash;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::websocket::link_config;
+use macula_http::client_tls;
 use macula_http::progress::Progress;
 use macula_http::{ErrorBody, Stream};
 use macula_proto::report;
@@ -32,9 +33,9 @@ use crate::frame::{Frame, Hello};
 use crate::permit::Permit;
 use crate::route::{Addresses, BACKOFF, Route};
 use crate::status::Status;
+use crate::subscriptions;
 use crate::tcp::{Tcp, TcpOptions};
 use crate::wire::Wire;
-use crate::{subscriptions, tls};
 
 /// Timeout for connecting and exchanging hellos.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -170,7 +171,7 @@ pub(crate) async fn connect_stream(
         Some(tls) => {
             let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
             let encrypted = TlsConnector::from(tls.clone()).connect(name, stream).await;
-            Box::new(encrypted.map_err(|error| tls::failure(&error))?)
+            Box::new(encrypted.map_err(|error| client_tls::failure(&error))?)
         }
     };
     Ok(stream)
@@ -216,7 +217,9 @@ async fn connect_tcp(
 fn refusal(error: &SocketError) -> String {
     let answer = match error {
         SocketError::Http(answer) => answer,
-        SocketError::Io(error) => return format!("WebSocket handshake failed: {}", tls::describe(error)),
+        SocketError::Io(error) => {
+            return format!("WebSocket handshake failed: {}", client_tls::describe(error));
+        }
         _ => return format!("WebSocket handshake failed: {error}"),
     };
     let body = answer.body().as_deref().and_then(|body| serde_json::from_slice::<ErrorBody>(body).ok());

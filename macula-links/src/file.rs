@@ -11,6 +11,7 @@ use macula::config::{Kind, Rule};
 use macula::pubsub::Pattern;
 use macula::pubsub::spelling::canonical;
 use macula::{Name, Realm};
+use macula_http::client_tls;
 use macula_http::messaging::without_slashes;
 use macula_proto::Misspelling;
 use macula_proto::sort::CollectTree as _;
@@ -25,7 +26,6 @@ use crate::scope::{LinkScope, NAMES_MAX};
 use crate::settings::{
     BACKLOG_BYTES_MAX, ParseError, REALM, Values, WHEN_FULL, parse_authority, read_password, text_of,
 };
-use crate::tls;
 
 /// Maximum number of links and bridges in the file.
 const LINKS_MAX: usize = 64;
@@ -250,7 +250,7 @@ impl Link {
         let mut tls = None;
         if let Some(path) = &certificate_file {
             certificates = authorities(path).map_err(|error| format!("`certificate_file`: {error}"))?;
-            let config = tls::config(&certificates);
+            let config = client_tls::config(&certificates);
             tls = Some(config.map_err(|error| format!("`certificate_file`: {}: {error}", path.display()))?);
         }
         let password = password_file.as_deref().map(read_password).transpose();

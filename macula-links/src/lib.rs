@@ -47,7 +47,6 @@ mod status;
 mod subscriptions;
 mod sys;
 mod tcp;
-mod tls;
 mod wire;
 
 use std::collections::BTreeMap;

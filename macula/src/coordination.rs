@@ -32,7 +32,7 @@ pub use macula_platform::{
     CaptureInfo, CapturedMessage, ConsumerId, ConsumerInfo, ConsumerName, ConsumerOptions, Job, JobBatch,
     JobReceipt,
 };
-pub use macula_platform::{CoordinationError, HistoryPage, LeaseTarget, LogPage};
+pub use macula_platform::{CoordinationError, HistoryPage, LeaseTarget, LogPage, LogUsage, SiteShare};
 use macula_proto::Realm;
 use macula_transport::runtime::anywhere;
 
@@ -41,6 +41,8 @@ use crate::payload::{CodecError, IntoEntry};
 use crate::{Answer, BoxFuture, Decode, Error, Node, Operator};
 pub use election::{Election, ElectionChanges};
 pub use history::HistoryQuery;
+#[doc(hidden)]
+pub use history::captures;
 pub use lease::DelegatedLease;
 pub use queue::Consumer;
 pub use tail::{LogStream, LogTail};

@@ -18,6 +18,11 @@ pub use macula_transport::disk_writes;
 
 pub use macula_diagnostics::text::{expiry_forecast, fill_forecast};
 
+#[doc(hidden)]
+pub use self::health::set_history_checks;
+#[doc(hidden)]
+pub use macula_diagnostics::{Finding, health::name::HISTORY as HISTORY_CHECK, text::count};
+
 pub use self::checkup::{Check, Subject, Verdict};
 pub use self::health::{Health, HealthCheck, HealthReport};
 pub use self::inspector::MeshInspector;

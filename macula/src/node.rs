@@ -152,6 +152,7 @@ pub(crate) struct Inner {
     pub(crate) credentials: CredentialFiles,
     pub(crate) certificates: Certificates,
     pub(crate) sites: Arc<SiteKeeper>,
+    pub(crate) history_checks: Mutex<Vec<HealthFinding>>,
     pub(crate) clock: Arc<dyn macula_proto::Clock>,
     pub(crate) admin: AdminSocket,
     pub(crate) gateway: OnceLock<Arc<dyn GatewayHooks>>,

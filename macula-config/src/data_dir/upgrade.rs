@@ -2,27 +2,20 @@
 //! release has converted.
 //!
 //! The file `release` holds the version that last ran and the number of the directory's format, such as `0.4.0 1`. A
-//! release that writes data which its predecessor cannot read must wait until the upgrade [is confirmed](is_confirmed),
-//! and raise that number first.
+//! release that writes data which its predecessor cannot read must wait until the upgrade [is confirmed](is_confirmed)
+//! or an operator asks for it, and raise that number first.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
 use std::path::Path;
 use std::time::Duration;
+use std::{fs, io};
 
 use macula_files::replace_own;
 pub(super) use macula_files::upgrade::TRIAL_FILE;
+use macula_files::upgrade::{FORMAT, RELEASE_FILE, read_release};
 pub use macula_files::upgrade::{HOLD_FILE, is_confirmed, is_held, is_on_trial};
 
 /// Time for which a new release must run without a restart to confirm its upgrade.
 pub const TRIAL_PERIOD: Duration = Duration::from_secs(15 * 60);
-
-const RELEASE_FILE: &str = "release";
-
-const RELEASE_BYTES_MAX: u64 = 128;
-
-/// The newest format that this release can read.
-const FORMAT: u64 = 1;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -33,7 +26,8 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// # Errors
 /// Fails if a file cannot be written. The next start then tries again.
 pub fn record_start(directory: &Path) -> io::Result<()> {
-    if read_release(directory).is_some_and(|(version, _)| version == VERSION) {
+    let recorded = read_release(directory);
+    if recorded.as_ref().is_some_and(|(version, _)| version == VERSION) {
         if is_held(directory) && !is_on_trial(directory) {
             replace_own(&directory.join(TRIAL_FILE), &[])?;
         }
@@ -43,7 +37,8 @@ pub fn record_start(directory: &Path) -> io::Result<()> {
     if [RELEASE_FILE, "node.name", "gateway.redb"].iter().any(|name| directory.join(name).exists()) {
         replace_own(&directory.join(TRIAL_FILE), &[])?;
     }
-    replace_own(&directory.join(RELEASE_FILE), format!("{VERSION} {FORMAT}\n").as_bytes())
+    let format = recorded.map_or(1, |(_, format)| format);
+    replace_own(&directory.join(RELEASE_FILE), format!("{VERSION} {format}\n").as_bytes())
 }
 
 /// Ends the trial, which confirms the upgrade unless it [is held](is_held).
@@ -57,13 +52,4 @@ pub fn end_trial(directory: &Path) -> io::Result<()> {
 /// Returns the version of the release that has left the directory in a format which this one cannot read.
 pub(super) fn newer_release(directory: &Path) -> Option<String> {
     read_release(directory).filter(|(_, format)| *format > FORMAT).map(|(version, _)| version)
-}
-
-/// Returns the recorded version and format. A damaged file counts as missing, so that it cannot take a site offline.
-fn read_release(directory: &Path) -> Option<(String, u64)> {
-    let mut bytes = Vec::new();
-    File::open(directory.join(RELEASE_FILE)).ok()?.take(RELEASE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    let text = String::from_utf8_lossy(&bytes);
-    let mut words = text.split(|c: char| !c.is_ascii_graphic()).filter(|word| !word.is_empty());
-    Some((words.next()?.to_owned(), words.next()?.parse().ok()?))
 }

@@ -46,11 +46,19 @@ fn a_hold_outlasts_the_trial() {
 
 #[test]
 fn data_of_a_newer_release_is_refused_and_left_alone() {
-    for content in ["99.0.0 2\n", "\u{feff}99.0.0\t2\r\n", "99.0.0 2 further words"] {
+    for content in ["99.0.0 3\n", "\u{feff}99.0.0\t3\r\n", "99.0.0 3 further words"] {
         let directory = directory_with("release", content);
         fs::create_dir(directory.path().join(BACKUP_SCRATCH)).unwrap();
         let error = DataDir::open(directory.path()).unwrap_err();
         assert!(matches!(&error, DataDirError::Newer { version, .. } if version == "99.0.0"), "{error}");
         assert!(directory.path().join(BACKUP_SCRATCH).exists() && !directory.path().join("lock").exists());
     }
+}
+
+#[test]
+fn a_raised_format_outlasts_an_upgrade() {
+    let directory = directory_with("release", "0.4.9 1\n");
+    macula_files::upgrade::raise_format(directory.path()).unwrap();
+    start(&directory);
+    assert_eq!(macula_files::upgrade::read_release(directory.path()).unwrap().1, 2);
 }

@@ -155,6 +155,33 @@ pub(crate) const COLLECTOR: Rule = Rule {
     },
 };
 
+pub(crate) const DATABASE: Rule = Rule {
+    expects: "the address at which a database accepts line protocol, as in `http://127.0.0.1:8086/write?db=readings`",
+    check: |text| {
+        let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+        let rest = rest.ok_or("it must begin with `http://` or `https://`")?;
+        let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let parameters = || path.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
+        // The value is visible to everyone who can read the configuration.
+        if host.contains('@') || parameters().any(|(name, _)| ["p", "password", "token"].contains(&name)) {
+            Err("it must not contain a password: put that into `history.credentials_file`".into())
+        } else if host.is_empty() || path.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic()) {
+            Err("it must have a host and a path, and only visible ASCII characters".into())
+        } else if parameters()
+            .any(|(name, value)| name == "precision" && !["n", "ns", "nanosecond"].contains(&value))
+        {
+            Err("times are in nanoseconds, so remove `precision`".into())
+        } else {
+            Ok(())
+        }
+    },
+};
+
+pub(crate) const LOG_NAME: Rule = Rule {
+    expects: "the name of a log",
+    check: |text| text.parse::<macula_proto::Name>().map(drop).map_err(|error| error.to_string()),
+};
+
 pub(crate) const TICKET: Rule = Rule {
     expects: "a ticket, as printed by `macula_ctl invite`",
     check: |text| text.parse::<Ticket>().map(drop).map_err(|error| error.to_string()),

@@ -264,6 +264,7 @@ fn query_object(query: &Query) -> Option<Object<'_>> {
         Query::Log(log)
         | Query::LogEntries { log, .. }
         | Query::LogRange { log, .. }
+        | Query::Usage(log)
         | Query::History { log, .. }
         | Query::Pull { log, .. } => Some(Object::Log(log.as_str())),
         _ => None,

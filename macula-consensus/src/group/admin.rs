@@ -43,7 +43,16 @@ impl<'a> AdminChange<'a> {
                 operation: QueueOperation::CloseCapture { own_only: false },
             }) => Some(Self::StopCapture(log)),
             RequestBody::Request(Request::DropLog { log }) => Some(Self::DeleteLog(log)),
-            RequestBody::Request(Request::Retain { log, .. }) => Some(Self::SetRetention(log)),
+            RequestBody::Request(
+                Request::Retain { log, .. }
+                | Request::Queue {
+                    log,
+                    operation:
+                        QueueOperation::ShareBySite { .. }
+                        | QueueOperation::DeleteSite { .. }
+                        | QueueOperation::Evict { .. },
+                },
+            ) => Some(Self::SetRetention(log)),
             RequestBody::Manage(Manage::Remove(node)) => Some(Self::RemoveMember(*node)),
             RequestBody::Manage(Manage::Add(node)) => Some(Self::AddMember(*node)),
             RequestBody::Manage(Manage::Transfer(to)) => Some(Self::Transfer(*to)),

@@ -6,3 +6,4 @@ pub(crate) mod delegated;
 pub(crate) mod election;
 pub(crate) mod lock;
 pub(crate) mod log;
+pub(crate) mod shares;

@@ -132,3 +132,72 @@ async fn consumer_finishes_each_entry_once_across_a_leader_change() {
 async fn consumer_finishes_each_entry_once_across_a_power_cut_of_the_leader() {
     consume_during(Fault::PowerCut).await;
 }
+
+fn readings(site: &str, count: usize) -> Vec<Bytes> {
+    let topic = format!("sites.{site}.meter").parse().unwrap();
+    let message = CapturedMessage::new(topic, NodeId::from_bytes([1; 32]), vec![b'7'; 100].into());
+    vec![message.to_entry(); count]
+}
+
+async fn offsets(log: &Log<MemoryTransport, MemoryStore>) -> Vec<u64> {
+    let mut offsets: Vec<u64> = Vec::new();
+    loop {
+        let page = log.read(LogOffset(offsets.last().map_or(0, |last| last + 1))).await.unwrap();
+        if page.entries.is_empty() {
+            return offsets;
+        }
+        offsets.extend(page.entries.iter().map(|entry| entry.offset.0));
+    }
+}
+
+/// Returns a log of 20 kB with two readings of the shop around 2,000 of the van.
+async fn flooded_log(seed: u64) -> (Mesh, Log<MemoryTransport, MemoryStore>) {
+    let (mesh, log) = three_voters(seed).await;
+    log.open_consumer(&"slow".parse().unwrap(), ConsumerOptions::default()).await.unwrap();
+    log.retain(crate::Retention { bytes: 20_000, ..Default::default() }).await.unwrap();
+    log.share_by_site("sites").await.unwrap();
+    for (site, count) in [("shop", 1), ("van", 1_000), ("shop", 1), ("van", 1_000)] {
+        log.append_all(readings(site, count)).await.unwrap();
+    }
+    sleep(Duration::from_secs(2)).await;
+    (mesh, log)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flooding_site_loses_only_its_own_entries_under_each_leader() {
+    let (mut mesh, log) = flooded_log(90).await;
+    let kept = offsets(&log).await;
+    assert_eq!(kept[..2], [0, 1_001]);
+    assert!((100..130).contains(&kept.len()) && kept.ends_with(&[2_001]), "{kept:?}");
+    let usage = log.usage().await.unwrap();
+    assert!((19_000..=20_000).contains(&usage.log.bytes), "{usage:?}");
+    let sites: Vec<_> = usage.sites.iter().map(|it| (it.site.as_str(), it.entries, it.is_full)).collect();
+    assert_eq!(sites, [("shop", 2, false), ("van", kept.len() as u64 - 2, true)]);
+
+    Fault::Transfer.inject(&mut mesh, Duration::ZERO).await;
+    assert_eq!(offsets(&log).await, kept);
+    log.delete_site("shop").await.unwrap();
+    log.append_all(readings("shop", 1)).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(offsets(&log).await, [&kept[2..], &[2_002]].concat());
+    assert_eq!(log.info().await.unwrap().unwrap().first.0, kept[2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_gets_what_remains_of_a_shared_log_and_counts_the_rest() {
+    let (_mesh, log) = flooded_log(91).await;
+    let name = "slow".parse().unwrap();
+    let batch = log.pull(&name, 256, Duration::ZERO).await.unwrap();
+    let pulled: Vec<u64> = batch.jobs.iter().map(|job| job.entry.offset.0).collect();
+    assert_eq!(pulled, offsets(&log).await);
+    assert_eq!(batch.missed, 2_002 - pulled.len() as u64);
+
+    // Entries that are deleted while they are open do not stay so.
+    let receipts: Vec<_> = batch.jobs.iter().map(|job| job.receipt).collect();
+    log.settle(&receipts, false).await.unwrap();
+    log.delete_site("van").await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    let batch = log.pull(&name, 256, Duration::ZERO).await.unwrap();
+    assert_eq!((batch.jobs.len(), batch.missed), (2, pulled.len() as u64 - 2));
+    assert_eq!(log.consumers().await.unwrap()[0].lag, 2);
+}

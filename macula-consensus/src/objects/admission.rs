@@ -53,7 +53,10 @@ impl Request {
     }
 }
 
-const fn disk_bytes(log: &Log) -> u64 {
+fn disk_bytes(log: &Log) -> u64 {
+    if log.shares.is_some() {
+        return log.size();
+    }
     DISK_FACTOR * log.bytes + ENTRY_BYTES * (log.next.0 - log.first.0)
 }
 

@@ -1,5 +1,6 @@
 //! The commands in the replicated log: client requests and the leader's own decisions.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use super::consumer::Handout;
 use super::group_version::GroupVersion;
 use super::names::{ConsumerName, ElectionName, LockName, LogName};
 use super::position::{
-    ConsumerId, Epoch, FencingToken, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
+    ConsumerId, Epoch, FencingToken, LogId, LogOffset, Nonce, RequestId, SessionId, WriterId, WriterSequence,
 };
 
 /// A command in the replicated log. The proposing leader has already resolved everything that depends on time
@@ -226,6 +227,7 @@ impl Request {
     pub const fn version(&self) -> GroupVersion {
         match self {
             Self::AppendFenced { .. } => GroupVersion::SECOND,
+            Self::Queue { operation, .. } if operation.is_for_shares() => GroupVersion::FOURTH,
             Self::Queue { .. } => GroupVersion::THIRD,
             _ => GroupVersion::FIRST,
         }
@@ -342,6 +344,52 @@ pub enum QueueOperation {
         /// The entry's content. The worker supplies it, because the state machine cannot read entries.
         entry: Bytes,
     },
+    /// Divides the log's size limit among sites, unless it is divided already. This and the following operations require group
+    /// version 4.
+    ShareBySite {
+        /// The levels of a topic that precede the name of its site.
+        prefix: String,
+    },
+    /// Deletes a site's entries. Answered with [`Ended`](super::Answer::Ended), which is `Nothing` if the log is not shared.
+    DeleteSite {
+        /// The level of the topics that names the site.
+        site: String,
+    },
+    /// Records the leader's measurement of a shared log, and deletes the entries that exceed its size limit.
+    Evict {
+        /// The measured log. The operation has no effect on a later one of the same name.
+        id: LogId,
+        /// The limit that the leader has applied. The operation has no effect if the log has another.
+        limit: u64,
+        /// The size of the remaining entries.
+        bytes: u64,
+        /// The offset below which no entry remains.
+        first: LogOffset,
+        /// Sites, each with the offset below which its entries are deleted.
+        floors: Vec<(String, LogOffset)>,
+    },
+    /// Like [`Pull`](Self::Pull), for a log with gaps. The leader proposes it instead, because the state machine cannot read entries.
+    PullAround {
+        /// As in [`Pull`](Self::Pull).
+        consumer: ConsumerId,
+        /// As in [`Pull`](Self::Pull).
+        session: SessionId,
+        /// As in [`Pull`](Self::Pull).
+        request: RequestId,
+        /// As in [`Pull`](Self::Pull).
+        count: u32,
+        /// Ascending ranges of offsets whose entries are deleted. They count as missed.
+        absent: Vec<Range<u64>>,
+    },
+}
+
+impl QueueOperation {
+    const fn is_for_shares(&self) -> bool {
+        matches!(
+            self,
+            Self::ShareBySite { .. } | Self::DeleteSite { .. } | Self::Evict { .. } | Self::PullAround { .. }
+        )
+    }
 }
 
 /// Settings of a consumer. `None` leaves an existing consumer's setting unchanged, and selects the default

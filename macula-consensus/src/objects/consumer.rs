@@ -12,6 +12,7 @@
 //! are evaluated by each pull, so the leader needs no timers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -124,6 +125,22 @@ pub(super) struct Worker {
     pub(super) request: RequestId,
 }
 
+/// The arguments of a pull.
+pub(super) struct Pull<'a> {
+    pub(super) worker: Worker,
+    pub(super) count: u32,
+    /// Ascending ranges of offsets whose entries are deleted.
+    pub(super) absent: &'a [Range<u64>],
+}
+
+impl Pull<'_> {
+    /// Returns the end of the gap that includes `offset`.
+    fn gap_end(&self, offset: LogOffset) -> Option<LogOffset> {
+        let gap = self.absent.get(self.absent.partition_point(|gap| gap.end <= offset.0))?;
+        gap.contains(&offset.0).then_some(LogOffset(gap.end))
+    }
+}
+
 impl Logs {
     pub(super) fn open_consumer(
         &mut self,
@@ -176,18 +193,19 @@ impl Logs {
         now: UnixMillis,
         log: &LogName,
         id: ConsumerId,
-        worker: Worker,
-        count: u32,
+        pull: &Pull<'_>,
     ) -> Answered {
+        let worker = pull.worker;
         let (first, end) = self.by_name.get(log).map(|log| (log.first, log.next)).unwrap_or_default();
         let consumer = self.consumer(log, id)?;
         // A repeated request takes no further entries.
         if step.sessions.of(worker.session, step.by)?.window.note(worker.request) == Noted::New {
-            let entries = consumer.skip_trimmed(first, step.sessions, now);
+            let trimmed = consumer.skip_deleted(first, pull, step.sessions, now);
+            let entries = trimmed + consumer.hand_out(pull, end, step.sessions, now);
             if entries > 0 {
+                consumer.missed = consumer.missed.saturating_add(entries);
                 consumer.last_gap = Some(Gap { worker, entries });
             }
-            consumer.hand_out(worker, count as usize, end, step.sessions, now);
         }
         Ok(Answer::Done)
     }
@@ -248,27 +266,29 @@ impl Logs {
 }
 
 impl Consumer {
-    /// Gives up the entries below `first` that no worker is processing, and returns their number.
-    fn skip_trimmed(&mut self, first: LogOffset, sessions: &Sessions, now: UnixMillis) -> u64 {
+    /// Gives up the entries below `first` or in a gap that no worker is processing, and returns their number.
+    fn skip_deleted(
+        &mut self,
+        first: LogOffset,
+        pull: &Pull<'_>,
+        sessions: &Sessions,
+        now: UnixMillis,
+    ) -> u64 {
         let before = self.open.len();
         let settings = self.settings;
-        self.open.retain(|offset, entry| *offset >= first || !settings.is_due(entry, sessions, now));
+        let exists = |offset: LogOffset| offset >= first && pull.gap_end(offset).is_none();
+        self.open.retain(|offset, entry| exists(*offset) || !settings.is_due(entry, sessions, now));
         let missed = first.0.saturating_sub(self.next.0) + (before - self.open.len()) as u64;
         self.next = self.next.max(first);
-        self.missed = self.missed.saturating_add(missed);
         missed
     }
 
-    fn hand_out(
-        &mut self,
-        worker: Worker,
-        count: usize,
-        end: LogOffset,
-        sessions: &Sessions,
-        now: UnixMillis,
-    ) {
+    /// Returns the number of deleted entries that it has skipped.
+    fn hand_out(&mut self, pull: &Pull<'_>, end: LogOffset, sessions: &Sessions, now: UnixMillis) -> u64 {
+        let count = pull.count as usize;
         let settings = self.settings;
-        let first_attempt = OpenEntry { attempts: 1, since: now, worker: Some(worker) };
+        let first_attempt = OpenEntry { attempts: 1, since: now, worker: Some(pull.worker) };
+        let mut skipped = 0;
         let mut left = count;
         for entry in self.open.values_mut().filter(|entry| settings.is_due(entry, sessions, now)).take(count)
         {
@@ -276,10 +296,16 @@ impl Consumer {
             left -= 1;
         }
         while left > 0 && self.next < end && self.open.len() < OPEN_ENTRIES_MAX {
-            self.open.insert(self.next, first_attempt);
-            self.next.0 += 1;
-            left -= 1;
+            if let Some(after) = pull.gap_end(self.next).map(|after| after.min(end)) {
+                skipped += after.0 - self.next.0;
+                self.next = after;
+            } else {
+                self.open.insert(self.next, first_attempt);
+                self.next.0 += 1;
+                left -= 1;
+            }
         }
+        skipped
     }
 
     pub(super) fn held_by(&self, worker: Worker) -> Vec<Handout> {

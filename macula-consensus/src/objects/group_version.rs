@@ -17,8 +17,11 @@ impl GroupVersion {
     /// The version that adds captures and consumers.
     pub const THIRD: Self = Self(3);
 
+    /// The version that adds logs whose size limit is shared by site.
+    pub const FOURTH: Self = Self(4);
+
     /// The newest version that this release supports.
-    pub const NEWEST: Self = Self::THIRD;
+    pub const NEWEST: Self = Self::FOURTH;
 }
 
 impl Default for GroupVersion {

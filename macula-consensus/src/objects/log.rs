@@ -18,6 +18,7 @@ use super::limits::{Bounded, Limits, millis};
 use super::names::{ConsumerName, LogName};
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
+use super::shares::Shares;
 use super::step::Step;
 use super::time_index::{SearchKey, TimeIndex};
 use super::usage::within;
@@ -27,7 +28,7 @@ pub(super) const UNLIMITED: Retention = Retention { entries: 1_000_000, bytes: 6
 
 /// A chunk is full when it reaches `1 / CHUNKS_PER_LIMIT` of a retention limit. An unlimited log uses the
 /// same fraction of its current size, so that it can still be trimmed if a limit is set later.
-const CHUNKS_PER_LIMIT: u64 = 16;
+pub(super) const CHUNKS_PER_LIMIT: u64 = 16;
 
 /// Maximum number of chunks per log, beyond which the oldest are merged. Only reached by logs that are
 /// unlimited or whose limits are raised often.
@@ -60,6 +61,8 @@ pub(super) struct Log {
     pub(super) capture: Option<Capture>,
     pub(super) time_index: TimeIndex,
     pub(super) consumers: BTreeMap<ConsumerName, Consumer>,
+    /// Set if the size limit is divided among sites. `bytes` and the chunks then include the entries that sites have lost.
+    pub(super) shares: Option<Shares>,
 }
 
 /// A run of consecutive entries, with append times according to [`AgeClock`].
@@ -175,6 +178,7 @@ impl Logs {
             capture,
             time_index: TimeIndex::default(),
             consumers,
+            shares: None,
         };
         emit_change(step, &name, id, Some(&log));
         self.insert(name, log);
@@ -237,6 +241,7 @@ impl Logs {
         log.retention = Retention { age: retention.age.map(millis).map(Duration::from_millis), ..retention };
         present.age.into_iter().for_each(|age| self.ages.remove(age));
         log.retention.age.into_iter().for_each(|age| self.ages.add(age));
+        log.change_rules(step, |_| {});
         if log.trim(step, self.clock.counted) {
             emit_change(step, name, log.id, Some(log));
         }
@@ -248,6 +253,7 @@ impl Logs {
         log.retention.age.into_iter().for_each(|age| self.ages.remove(age));
         step.sessions.usage.free_log(log.creator);
         step.out.writes.push(LogWrite::Drop { log: log.id });
+        step.out.writes.extend(log.shares.map(|_| LogWrite::Drop { log: log.id.of_rules() }));
         emit_change(step, name, log.id, None);
         Answer::Ended(Ended::Held)
     }
@@ -291,7 +297,9 @@ impl Log {
         let retained = (self.next.0 - self.first.0, self.bytes);
         self.next.0 += 1;
         self.bytes += bytes;
-        match self.chunks.back_mut().filter(|chunk| !chunk.is_full(self.retention, retained, now)) {
+        self.shares.iter_mut().for_each(|shares| shares.add(bytes));
+        let retention = self.chunk_retention();
+        match self.chunks.back_mut().filter(|chunk| !chunk.is_full(retention, retained, now)) {
             Some(chunk) => {
                 chunk.entries += 1;
                 chunk.bytes += bytes;
@@ -302,6 +310,11 @@ impl Log {
         if self.chunks.len() > CHUNKS_MAX {
             self.join_oldest();
         }
+    }
+
+    /// Returns the limits that remove chunks.
+    fn chunk_retention(&self) -> Retention {
+        if self.shares.is_some() { Retention { bytes: u64::MAX, ..self.retention } } else { self.retention }
     }
 
     fn join_oldest(&mut self) {
@@ -318,7 +331,7 @@ impl Log {
         while let Some(chunk) = self.chunks.front().copied() {
             let entries_left = self.next.0 - self.first.0 - chunk.entries;
             let bytes_left = self.bytes - chunk.bytes;
-            let many = entries_left >= self.retention.entries || bytes_left >= self.retention.bytes;
+            let many = entries_left >= self.retention.entries || bytes_left >= self.chunk_retention().bytes;
             let old = self.oldest_expiry().is_some_and(|at| at <= now);
             if !many && !old {
                 break;
@@ -328,19 +341,34 @@ impl Log {
             self.chunks.pop_front();
         }
         if step.version > GroupVersion::FIRST {
-            self.trim_chunk();
+            self.trim_chunk((self.next.0 - self.first.0).saturating_sub(self.retention.entries));
         }
+        self.finish_trim(step, before)
+    }
+
+    /// Removes the entries below `first`. Returns whether there were any.
+    pub(super) fn trim_to(&mut self, step: &mut Step<'_>, first: LogOffset) -> bool {
+        let before = self.first;
+        while let Some(chunk) = self.chunks.pop_front_if(|chunk| self.first.0 + chunk.entries <= first.0) {
+            self.first.0 += chunk.entries;
+            self.bytes -= chunk.bytes;
+        }
+        self.trim_chunk(first.0.saturating_sub(self.first.0));
+        self.finish_trim(step, before)
+    }
+
+    fn finish_trim(&mut self, step: &mut Step<'_>, before: LogOffset) -> bool {
         let trimmed = self.first != before;
         if trimmed {
+            self.shares.iter_mut().for_each(|shares| shares.unmeasured_bytes = u64::MAX);
             self.time_index.trim(self.first);
             step.out.writes.push(LogWrite::Trim { log: self.id, up_to: self.first });
         }
         trimmed
     }
 
-    /// Trims the oldest chunk to meet the entry limit exactly, reducing its size proportionally.
-    fn trim_chunk(&mut self) {
-        let gone = (self.next.0 - self.first.0).saturating_sub(self.retention.entries);
+    /// Removes entries from the oldest chunk, reducing its size proportionally.
+    fn trim_chunk(&mut self, gone: u64) {
         let Some(chunk) = self.chunks.front_mut().filter(|chunk| chunk.entries > gone) else { return };
         let bytes = (u128::from(chunk.bytes) * u128::from(gone) / u128::from(chunk.entries)) as u64;
         chunk.entries -= gone;

@@ -16,6 +16,7 @@ use super::consumer::{ConsumerInfo, PullOutcome, Worker};
 use super::election::Candidate;
 use super::group_version::GroupVersion;
 use super::lock::Wait;
+use super::log::Log;
 use super::machine::Objects;
 use super::names::{ElectionName, LockName, LogName};
 use super::position::{
@@ -103,7 +104,7 @@ pub struct LogInfo {
     pub first: LogOffset,
     /// Offset of the next entry to be appended.
     pub next: LogOffset,
-    /// Total size of the retained entries, in bytes.
+    /// Total size of the retained entries, in bytes. For a log that is shared by site, it is their size after compression.
     pub bytes: u64,
     /// The retention policy.
     pub retention: Retention,
@@ -160,7 +161,7 @@ impl Objects {
             locks: self.locks.by_name.len(),
             places: self.sessions.usage.places(),
             logs: self.logs.by_name.len(),
-            log_bytes: self.logs.by_name.values().map(|log| log.bytes).sum(),
+            log_bytes: self.logs.by_name.values().map(Log::size).sum(),
         }
     }
 
@@ -268,7 +269,7 @@ impl Objects {
             id: found.id,
             first: found.first,
             next: found.next,
-            bytes: found.bytes,
+            bytes: found.size(),
             retention: if is_first { found.retention.without_stand_ins() } else { found.retention },
             writers: found.writers.len(),
             recovered: found.recovered.clone(),
@@ -323,6 +324,16 @@ impl Objects {
 }
 
 impl Objects {
+    /// Returns a consumer's open entries, and the first offset that it has never handed out.
+    pub(crate) fn consumer_offsets(
+        &self,
+        log: &LogName,
+        id: ConsumerId,
+    ) -> Option<(Vec<LogOffset>, LogOffset)> {
+        let consumer = self.logs.by_name.get(log)?.consumers.values().find(|consumer| consumer.id == id)?;
+        Some((consumer.open.keys().copied().collect(), consumer.next))
+    }
+
     pub(crate) fn time_index(&self, log: &LogName) -> Option<&TimeIndex> {
         Some(&self.logs.by_name.get(log)?.time_index)
     }

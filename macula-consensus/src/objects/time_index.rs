@@ -7,13 +7,11 @@
 use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use macula_consensus_store::shares::CAPTURED_PREFIX;
 use macula_proto::{PublicationTime, UnixMillis};
 use prost::Message as _;
 
 use super::position::LogOffset;
-
-/// Marks an entry as a captured message. No UTF-8 text starts with these bytes.
-pub(crate) const CAPTURED_PREFIX: &[u8] = b"\xffMC\x01";
 
 const BLOCKS_MAX: usize = 1_024;
 const BLOCK_BYTES: usize = 24;
@@ -87,13 +85,17 @@ impl TimeIndex {
     /// Returns the first range within `offsets` that may have messages from `times`.
     pub(crate) fn next_range(&self, offsets: Range<u64>, times: &Range<UnixMillis>) -> Option<Range<u64>> {
         let mut start = offsets.start;
+        let mut end = start;
         for block in &self.0[self.0.partition_point(|block| block.end <= offsets.start)..] {
-            if block.latest >= times.start.0 && block.earliest < times.end.0 {
-                return Some(start..block.end.min(offsets.end)).filter(|range| !range.is_empty());
+            if block.latest < times.start.0 || block.earliest >= times.end.0 {
+                if end > start {
+                    return Some(start..end.min(offsets.end)).filter(|range| !range.is_empty());
+                }
+                start = block.end;
             }
-            start = block.end;
+            end = block.end;
         }
-        Some(start..offsets.end).filter(|unindexed| !unindexed.is_empty())
+        Some(start..offsets.end).filter(|range| !range.is_empty())
     }
 
     pub(super) fn pack(&self) -> Bytes {

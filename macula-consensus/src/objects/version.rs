@@ -1,7 +1,7 @@
 //! Group versions, which select the rules for applying commands.
 //!
 //! ```text
-//! version 1 ── all members support version 2, and a feature needs it ──▶ version 2 ── likewise ──▶ version 3
+//! version 1 ── all members support version 2, and a feature needs it ──▶ version 2 ── likewise ──▶ version 3 …
 //! ```
 //!
 //! All members must compute the same results, even while some run an older release. The rules therefore

@@ -85,7 +85,9 @@ pub(super) async fn serve<S: LogStore>(
         let log = LogId::from_wire(request.log);
         let counted = counted.get(&log).copied().unwrap_or(0);
         let known = log_entries.extend_trusted_end(log, counted.max(request.from)).min(request.end);
-        let mut at = request.from;
+        // A shared log has gaps of its own.
+        let is_shared = view.objects.read().share_rules(log).is_some();
+        let mut at = if is_shared { known } else { request.from };
         let mut read = 0;
         loop {
             let end = contiguous_end(log_entries, log, at, known, &mut read);

@@ -22,12 +22,12 @@ use super::network::{APPEND_TIMEOUT, Links, VOTE_TIMEOUT};
 use super::panicked::{PanicCell, Panicked};
 use super::quiet::Quiet;
 use super::roles::Roles;
-use super::state::{LogEntries, LogEntry, State, View};
+use super::state::{LogEntries, State, View};
 use super::ticker::{Ticker, delays_of};
 use super::timing::Timing;
 use super::types::{Lead, Position, Types, VoterId};
 use crate::objects::limits::millis;
-use crate::objects::{Change, LogId, LogOffset, Objects};
+use crate::objects::{Change, Objects};
 use crate::{GroupId, LogStore};
 
 /// Number of Raft log entries between snapshots.
@@ -313,21 +313,6 @@ impl<S: LogStore> Group<S> {
     /// Subscribes to the installation of snapshots, whose changes [`watch`](Self::watch) does not report.
     pub(crate) fn watch_snapshots(&self) -> watch::Receiver<()> {
         self.view.snapshots.subscribe()
-    }
-
-    /// Reads application log entries in `from..end`, up to `bytes_max` but at least one.
-    ///
-    /// # Errors
-    /// [`GroupError::Store`].
-    pub fn log_entries(
-        &self,
-        log: LogId,
-        from: LogOffset,
-        end: LogOffset,
-        bytes_max: usize,
-    ) -> Result<Vec<LogEntry>, GroupError> {
-        let stored = self.log_entries.read(log, from.0, end.0, bytes_max)?;
-        stored.into_iter().map(|(offset, stored)| Ok(LogEntry::open(offset, stored)?)).collect()
     }
 
     /// Adds a non-voting member.

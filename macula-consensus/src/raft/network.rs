@@ -29,11 +29,11 @@ use super::codec::{
     voter_out,
 };
 use super::link::{Link, LocalMember, Rpc, broken, over};
-use super::state::Image;
+use super::state::{Image, store_write};
 use super::types::{Ballot, Types, VoterId};
 use super::{follower_offset, pace};
-use crate::LogStore;
-use crate::objects::LogId;
+use crate::objects::{LogId, rules_write};
+use crate::{LogStore, Write};
 
 /// Timeout for a follower's response to an append.
 pub(super) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -188,6 +188,13 @@ impl<T: Transport, S: LogStore> Link<T, S> {
         let objects = snapshot.snapshot.objects().map_err(broken)?;
         let mut answers = true;
         for log in objects.logs(None, usize::MAX) {
+            // The follower needs a shared log's rules to compress the entries as they arrive.
+            if let Some(rules) = objects.share_rules(log.id)
+                && let Write::LogPut { entry, .. } = store_write(&rules_write(log.id, &rules))
+            {
+                let header = wire::RaftSnapshotPart { log: Some(log.id.of_rules().to_wire()), offset: 0 };
+                self.send_part(&mut tx, &header, entry).await?;
+            }
             let mut held = None;
             if answers && log.bytes >= follower_offset::ASKED_BYTES_MIN {
                 held = follower_offset::fetch(transport, *group, self.to, &log).await;

@@ -23,8 +23,11 @@ use tokio::sync::{Notify, broadcast, watch};
 
 use super::codec::{image_in, image_out, stored};
 use super::types::{Entry, Position, Proposal, SnapshotMeta, StoredMembership, Types};
-use crate::objects::{Answer, Change, Command, Effects, LogId, LogIndex, LogOffset, LogWrite, Objects};
+use crate::objects::{
+    Answer, Change, Command, Effects, LogId, LogIndex, LogOffset, LogWrite, Objects, rules_write,
+};
 use crate::{GroupId, LogStore, Slot, StoreError, Write};
+use macula_consensus_store::shares::{described_log, rules_log};
 use macula_consensus_store::{Batch, Entries, read_for_engine, write_durably};
 
 /// Number of changes that a watcher may lag behind before it must re-read the objects.
@@ -53,7 +56,7 @@ pub struct LogEntry {
 
 /// Access to application log entries, including those not yet written to disk.
 pub(crate) struct LogEntries<S> {
-    group: GroupId,
+    pub(super) group: GroupId,
     pub(super) store: Arc<S>,
     pending: Arc<Mutex<BTreeMap<(LogId, u64), Bytes>>>,
     /// For each log, the last contiguous range received in a snapshot transfer since startup.
@@ -68,7 +71,7 @@ impl<S> Clone for LogEntries<S> {
 }
 
 /// Returns a log's key in the store.
-const fn number(log: LogId) -> u128 {
+pub(super) const fn number(log: LogId) -> u128 {
     ((log.epoch.0 as u128) << 64) | log.index.0 as u128
 }
 
@@ -94,8 +97,8 @@ impl<S: LogStore> LogEntries<S> {
         }
         let stored = self.store.log_entries(self.group, number(log), from, in_store, bytes_max)?;
         let next = stored.last().map_or(from, |(last, _)| last + 1);
-        // If the page reaches the end of the stored entries, continue with the pending ones.
-        let rest = pending.into_iter().filter(|_| next == in_store);
+        // If the page reaches the end of the stored entries, or a gap before that end, continue with the pending ones.
+        let rest = pending.into_iter().filter(|_| next == in_store || next == from);
         macula_consensus_store::fitting(stored.into_iter().chain(rest).map(Ok), bytes_max)
     }
 
@@ -107,16 +110,12 @@ impl<S: LogStore> LogEntries<S> {
         }
         let mut writes = Vec::new();
         let mut puts = Vec::new();
-        for effect in effects {
-            writes.push(match effect {
-                LogWrite::Put { log, offset, stamp, entry } => {
-                    let sealed = seal(stamp, &entry);
-                    puts.push(((log, offset.0), sealed.clone()));
-                    Write::LogPut { log: number(log), offset: offset.0, entry: sealed }
-                }
-                LogWrite::Trim { log, up_to } => Write::LogTrim { log: number(log), below: up_to.0 },
-                LogWrite::Drop { log } => Write::LogTrim { log: number(log), below: u64::MAX },
-            });
+        for effect in &effects {
+            let write = store_write(effect);
+            if let (LogWrite::Put { log, .. }, Write::LogPut { offset, entry, .. }) = (effect, &write) {
+                puts.push(((*log, *offset), entry.clone()));
+            }
+            writes.push(write);
         }
         let keys: Vec<_> = puts.iter().map(|(key, _)| *key).collect();
         self.pending.lock().extend(puts);
@@ -151,6 +150,8 @@ impl<S: LogStore> LogEntries<S> {
             existing.extend(stored.into_iter().map(|(offset, entry)| ((log, offset), entry)));
         }
         effects.retain(|write| match write {
+            // The rules delete entries too, and several versions of them have the same offset.
+            LogWrite::Put { log, .. } if *log == log.of_rules() => removes,
             LogWrite::Put { log, offset, stamp, entry } => {
                 existing.get(&(*log, offset.0)).is_none_or(|sealed| *sealed != seal(*stamp, entry))
             }
@@ -182,6 +183,16 @@ impl<S: LogStore> LogEntries<S> {
     }
 }
 
+pub(super) fn store_write(effect: &LogWrite) -> Write {
+    match effect {
+        LogWrite::Put { log, offset, stamp, entry } => {
+            Write::LogPut { log: number(*log), offset: offset.0, entry: seal(*stamp, entry) }
+        }
+        LogWrite::Trim { log, up_to } => Write::LogTrim { log: number(*log), below: up_to.0 },
+        LogWrite::Drop { log } => Write::LogTrim { log: number(*log), below: u64::MAX },
+    }
+}
+
 fn seal(stamp: UnixMillis, entry: &[u8]) -> Bytes {
     let mut sealed = BytesMut::with_capacity(8 + entry.len());
     sealed.put_u64(stamp.0);
@@ -191,7 +202,7 @@ fn seal(stamp: UnixMillis, entry: &[u8]) -> Bytes {
 
 impl LogEntry {
     /// Decodes a stored entry and its timestamp.
-    pub(super) fn open(offset: u64, mut sealed: Bytes) -> Result<Self, StoreError> {
+    pub(crate) fn open(offset: u64, mut sealed: Bytes) -> Result<Self, StoreError> {
         if sealed.len() < 8 {
             return Err(StoreError::Damaged("a log entry is missing its timestamp".into()));
         }
@@ -318,6 +329,7 @@ impl<S: LogStore> State<S> {
         let mut turnover = self.turnover.lock();
         for write in writes {
             match write {
+                LogWrite::Put { log, .. } if *log == log.of_rules() => turnover.has_removed = true,
                 LogWrite::Put { entry, .. } => {
                     turnover.appended_bytes = turnover.appended_bytes.wrapping_add(entry.len());
                 }
@@ -368,17 +380,29 @@ pub(super) fn image<S: LogStore>(
     Ok(image.map(|(meta, objects)| (meta, Image(objects))))
 }
 
-/// Returns the writes that remove logs and entries that no longer exist in `objects`.
+/// Returns the writes that remove logs and entries that no longer exist in `objects`, including the rules of its shared logs.
 pub(crate) fn leftovers<S: LogStore>(
     store: &S,
     group: GroupId,
     objects: &Objects,
 ) -> Result<Vec<Write>, StoreError> {
+    let logs = objects.logs(None, usize::MAX);
     let first_offsets: BTreeMap<u128, u64> =
-        objects.logs(None, usize::MAX).into_iter().map(|log| (number(log.id), log.first.0)).collect_tree();
-    let stored = store.logs(group)?;
-    let below = |log: &u128| first_offsets.get(log).copied().unwrap_or(u64::MAX);
-    Ok(stored.into_iter().map(|log| Write::LogTrim { log, below: below(&log) }).collect())
+        logs.iter().map(|log| (number(log.id), log.first.0)).collect_tree();
+    let mut writes = Vec::new();
+    for stored in store.logs(group)? {
+        // The store lists only the rules of a log whose entries are all compressed.
+        let log = described_log(stored);
+        let first = first_offsets.get(&log).copied();
+        writes.push(Write::LogTrim { log, below: first.unwrap_or(u64::MAX) });
+        writes.extend(
+            (first.is_none() && stored != log)
+                .then(|| Write::LogTrim { log: rules_log(log), below: u64::MAX }),
+        );
+    }
+    let rules =
+        logs.iter().filter_map(|log| Some(store_write(&rules_write(log.id, &*objects.share_rules(log.id)?))));
+    Ok(writes.into_iter().chain(rules).collect())
 }
 
 impl<S: LogStore> RaftStateMachine<Types> for State<S> {

@@ -73,6 +73,30 @@ pub(crate) enum LogCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Compress a log, and divide its size limit among the sites
+    ///
+    /// When the log is full, the sites that take the most then lose their oldest entries first. This is permanent, and release
+    /// 0.4.0 can no longer run on the members of the group. `fleet init` does it for the logs that it creates.
+    Share {
+        #[command(flatten)]
+        named: Named,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// List the sites' parts of a shared log
+    Sites(Named),
+    /// Delete a site's entries from a shared log, on all nodes
+    DeleteSite {
+        #[command(flatten)]
+        named: Named,
+        /// Name of the site, which may be retired
+        #[arg(value_parser = text)]
+        site: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Delete a log and its entries on all nodes
     Delete {
         #[command(flatten)]
@@ -158,6 +182,9 @@ pub(crate) struct HistoryOptions {
     /// Print CSV, for a spreadsheet or a database
     #[arg(long)]
     pub(crate) csv: bool,
+    /// Print InfluxDB line protocol, as the export posts it
+    #[arg(long, conflicts_with = "csv")]
+    pub(crate) line_protocol: bool,
 }
 
 #[derive(Debug, Args)]

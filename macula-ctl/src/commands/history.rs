@@ -1,12 +1,14 @@
 //! `log history`: prints captured messages by topic and time.
 
-use macula::pubsub::UnixMillis;
 use macula::pubsub::spelling::canonical;
+use macula::pubsub::{PublicationTime, UnixMillis};
+use macula_console::LineWriter;
 use macula_console::api::latest::LogEntry;
 use macula_console::api::{CSV_HEADER, HistoryPage, MessageTime, csv_row, format_time};
 use serde::Serialize;
 
 use super::messages::{query, shown};
+use super::sites;
 use crate::cli::{HistoryOptions, LogHistory};
 use crate::client::Client;
 use crate::error::CliError;
@@ -38,10 +40,19 @@ pub(super) async fn has_match(client: &Client, args: &LogHistory) -> Result<bool
 
 /// Prints the messages page by page, since they may not fit in memory.
 pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliError> {
-    let HistoryOptions { since, until, csv } = args.options;
-    if csv && !output::is_human_readable() {
-        return Err(CliError::usage("--csv and --output select different formats", "leave one of them out"));
+    let HistoryOptions { since, until, csv, line_protocol } = args.options;
+    if (csv || line_protocol) && !output::is_human_readable() {
+        let flag = if csv { "--csv" } else { "--line-protocol" };
+        return Err(CliError::usage(
+            format!("{flag} and --output select different formats"),
+            "leave one of them out",
+        ));
     }
+    let mut lines = if line_protocol {
+        Some(LineWriter::new(&args.named.name, &sites::prefix(client).await?))
+    } else {
+        None
+    };
     let path = path_of(args);
     for (name, time) in [("since", since), ("until", until)] {
         if let Some(note) = time.and_then(|time| time.note(&format!("--{name}"))) {
@@ -61,6 +72,10 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
         let rows: Vec<Captured> = page.entries.into_iter().map(Captured).collect();
         if csv {
             output::write(rows.iter().map(Captured::to_csv).collect::<Result<String, _>>()?.as_bytes())?;
+        } else if let Some(writer) = &mut lines {
+            output::write(
+                rows.iter().map(|row| row.to_line(writer)).collect::<Result<String, _>>()?.as_bytes(),
+            )?;
         } else {
             table.add(&rows)?;
         }
@@ -79,7 +94,7 @@ pub(super) async fn print(client: &Client, args: &LogHistory) -> Result<(), CliE
             is_trimmed = true;
         }
     }
-    if !csv {
+    if !csv && !line_protocol {
         table.end()?;
     }
     if is_trimmed {
@@ -97,6 +112,14 @@ impl Captured {
 
     fn time(&self) -> MessageTime {
         self.0.message.as_ref().map(|message| message.time).unwrap_or_default()
+    }
+
+    fn to_line(&self, writer: &mut LineWriter) -> Result<String, CliError> {
+        let (payload, _) = self.0.entry.to_bytes().map_err(CliError::broken)?;
+        let MessageTime { published_ms, time_uncertain, .. } = self.time();
+        let mut time = PublicationTime::uncertain(UnixMillis(published_ms.unwrap_or(self.0.at_ms)));
+        time.is_uncertain = time_uncertain;
+        Ok(writer.line(self.topic(), time, &payload))
     }
 
     fn to_csv(&self) -> Result<String, CliError> {

@@ -16,7 +16,7 @@ use super::group_lookup::{refused, warn_of_other_group};
 use super::groups::confirm;
 use super::inspect::pages;
 use super::messages::{millis, shown};
-use super::{append, history, queues};
+use super::{append, history, log_shares, queues};
 use crate::cli::{LogCommand, Named, RealmArg};
 use crate::client::{Client, await_with_notice};
 use crate::error::CliError;
@@ -28,7 +28,12 @@ const CONFIRM_ENTRIES: u64 = 100;
 
 pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliError> {
     match command {
-        LogCommand::List(scope) => output::rows(&all(client, &scope).await?),
+        LogCommand::List(scope) => log_shares::list(client, &scope, all(client, &scope).await?).await,
+        LogCommand::Share { named, yes } => log_shares::share(client, &named, yes).await,
+        LogCommand::Sites(named) => log_shares::sites(client, &named).await,
+        LogCommand::DeleteSite { named, site, yes } => {
+            log_shares::delete_site(client, &named, &site, yes).await
+        }
         LogCommand::Append { named, token, entries } => append::run(client, named, token, entries).await,
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
         LogCommand::History(args) => history::print(client, &args).await,

@@ -263,7 +263,7 @@ fn a_removed_key_that_a_board_has_from_its_image_is_listed_with_its_place() {
     let printed = succeeds(&user, "apply");
     assert!(printed.contains("`scope.export` is not in the fleet file, but in force at van ("), "{printed}");
     // This board has never had the key from the server.
-    let _late = board(&user, "late", &format!("{}-17", "warehouse".repeat(6)));
+    let _late = board(&user, "late", "warehouse-north-cold-storage-17");
     wait_for_settings(&user, &[("current", 2)]);
     let place =
         user.json(&["sites", "--cached", "--name", "warehouse*"])[0]["own_keys"]["scope.export"].clone();

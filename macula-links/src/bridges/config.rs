@@ -8,11 +8,11 @@ use macula::Realm;
 use macula::config::tls_files::{authorities, certified_key};
 use macula::config::{Kind, Rule, Value};
 use macula::diagnostics::LinkTraffic;
+use macula_http::client_tls;
 use macula_mqtt::codec::Version;
 use macula_mqtt::topics::is_portable;
-use rustls::pki_types::CertificateDer;
+use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore};
 
 use super::mapping::{Mapping, Mappings, mesh_name};
 use crate::route::Addresses;
@@ -21,7 +21,6 @@ use crate::settings::{
     BACKLOG_BYTES_MAX, Entry, ParseError, REALM, Values, WHEN_FULL, parse_authority, read_password,
     unit_warning,
 };
-use crate::tls;
 
 const KEEP_ALIVE: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_RANGE: Kind =
@@ -289,9 +288,9 @@ impl Bridge {
                 let trusted = authorities(&path).map_err(|error| format!("`certificate_file`: {error}"))?;
                 self.fingerprint.push(format!("{trusted:?}"));
                 self.files.push(path);
-                tls::config(&trusted)
+                client_tls::config(&trusted)
             }
-            None => tls::system_config(&system_roots()?),
+            None => client_tls::system_config(),
         };
         let config = config.map_err(|error| format!("`certificate_file`: {error}"))?;
         let mut config = Arc::unwrap_or_clone(config);
@@ -309,16 +308,6 @@ impl Bridge {
         self.tls = Some(Arc::new(config));
         Ok(())
     }
-}
-
-/// Returns the usable CA certificates of the operating system.
-fn system_roots() -> Result<Vec<CertificateDer<'static>>, String> {
-    let mut roots = rustls_native_certs::load_native_certs().certs;
-    roots.retain(|root| RootCertStore::empty().add(root.clone()).is_ok());
-    if roots.is_empty() {
-        return Err("this system has no CA certificates: install them, or set `certificate_file`".into());
-    }
-    Ok(roots)
 }
 
 /// Parses a URL into its host, its port and whether it uses TLS.

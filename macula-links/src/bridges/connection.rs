@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use macula_http::Stream;
+use macula_http::client_tls;
 use macula_mqtt::QoS;
 use macula_mqtt::codec::client::{BrokerPacket, Connack, ConnectRequest, describe};
 use macula_mqtt::codec::{Fault, Frame, Framer, Outbox, Version};
@@ -19,7 +20,6 @@ use super::config::Bridge;
 use super::suspect::Failure;
 use crate::dial::connect_stream;
 use crate::tcp::TcpOptions;
-use crate::tls;
 
 /// Size at which an incoming packet is truncated. It exceeds the largest message that a mesh can accept.
 const PACKET_BYTES_MAX: usize = 17 * 1024 * 1024;
@@ -90,7 +90,7 @@ impl Connection {
                             | ErrorKind::BrokenPipe
                     );
                     self.failure = if is_closed { Failure::Closed } else { Failure::Lost };
-                    return Err(format!("the connection was lost: {}", tls::describe(&error)));
+                    return Err(format!("the connection was lost: {}", client_tls::describe(&error)));
                 }
                 // Silence means nothing while reading is paused.
                 Err(_) if !may_read => self.last_progress = Instant::now(),

@@ -15,8 +15,8 @@ use crate::consensus::{
     self, CallbackId, CandidateInfo, CaptureInfo, ConsumerInfo, ConsumerName, ConsumerOptions,
     CoordinationConfig, CoordinationEnvironment, CoordinationError, ElectionInfo, ElectionName, ElectionView,
     FencingToken, GroupId, GroupMetrics, GroupStatus, HistoryPage, JobBatch, JobReceipt, Leader, LeaseTarget,
-    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, Manage, Nonce, RealmStatus,
-    Recovered, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
+    LockInfo, LockMode, LockName, LogEntry, LogInfo, LogName, LogOffset, LogPage, LogUsage, Manage, Nonce,
+    RealmStatus, Recovered, RequestInfo, Retention, SessionId, SessionInfo, Standing, StoreError,
 };
 
 type Outcome<T> = Result<T, CoordinationError>;
@@ -240,6 +240,9 @@ impl Log {
         consumers() -> Outcome<Vec<ConsumerInfo>>;
         delete() -> Outcome<()>;
         delete_consumer(name: &'a ConsumerName) -> Outcome<bool>;
+        delete_site(site: &'a str) -> Outcome<()>;
+        share_by_site(prefix: &'a str) -> Outcome<()>;
+        usage() -> Outcome<LogUsage>;
         info() -> Outcome<Option<LogInfo>>;
         info_with_free_bytes() -> Outcome<(Option<LogInfo>, Option<u64>)>;
         open_capture(nonce: Nonce, floor: u64, pattern: Option<String>) -> Outcome<()>;

@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 
-use crate::consensus::{Batch, GroupId, LogStore, RedbStore, Slot, StoreError};
+use crate::consensus::{Batch, GroupId, LogStore, PackedReader, RedbStore, Slot, StoreError};
 
 type Entries = Result<Vec<(u64, Bytes)>, StoreError>;
 
@@ -112,6 +112,14 @@ impl LogStore for NodeStore {
 
     fn log_entries(&self, group: GroupId, log: u128, from: u64, end: u64, bytes_max: usize) -> Entries {
         self.store.log_entries(group, log, from, end, bytes_max)
+    }
+
+    fn packs_logs(&self) -> bool {
+        self.store.packs_logs()
+    }
+
+    fn with_packed(&self, group: GroupId, log: u128, read: PackedReader<'_>) -> Result<(), StoreError> {
+        self.store.with_packed(group, log, read)
     }
 
     fn logs(&self, group: GroupId) -> Result<Vec<u128>, StoreError> {

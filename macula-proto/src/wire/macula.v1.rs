@@ -1271,6 +1271,16 @@ pub struct LogDrop {
 pub struct LogQueue {
     #[prost(string, tag = "1")]
     pub log: ::prost::alloc::string::String,
+    /// From group version 4 on, one of these may be set instead.
+    ///
+    /// divides the size limit among the sites whose topics follow this prefix
+    #[prost(string, optional, tag = "10")]
+    pub share_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// deletes this site's entries
+    #[prost(string, optional, tag = "11")]
+    pub deleted_site: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "12")]
+    pub eviction: ::core::option::Option<LogEviction>,
     #[prost(oneof = "log_queue::Operation", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub operation: ::core::option::Option<log_queue::Operation>,
 }
@@ -1295,6 +1305,24 @@ pub mod log_queue {
         #[prost(message, tag = "9")]
         ConsumerDeadLetter(super::ConsumerDeadLetter),
     }
+}
+/// The leader's measurement of a log that is shared by site, and the entries that exceed its size limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogEviction {
+    #[prost(message, optional, tag = "1")]
+    pub log: ::core::option::Option<LogPlace>,
+    /// the size limit that the leader has applied; the command is ignored if the log has another
+    #[prost(uint64, tag = "2")]
+    pub limit: u64,
+    /// the size of the remaining entries
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// the offset below which none remains
+    #[prost(uint64, tag = "4")]
+    pub first: u64,
+    /// as RecordLog.shares, with only the new floors
+    #[prost(bytes = "bytes", tag = "5")]
+    pub floors: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CaptureOpen {
@@ -1366,7 +1394,7 @@ pub struct ConsumerDrop {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerPull {
     /// the position at which the consumer was created
     #[prost(message, optional, tag = "1")]
@@ -1379,6 +1407,10 @@ pub struct ConsumerPull {
     /// maximum number of entries
     #[prost(uint32, tag = "4")]
     pub count: u32,
+    /// From group version 4 on: ascending ranges of offsets whose entries are deleted, each as its start and its end. Each number
+    /// has 8 bytes, big-endian.
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub absent: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConsumerSettle {
@@ -1638,7 +1670,7 @@ pub mod object_record {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordHead {
-    /// the group version, 1 to 3
+    /// the group version, 1 to 4
     #[prost(uint32, tag = "1")]
     pub version: u32,
     /// position of the last command
@@ -1741,6 +1773,17 @@ pub struct RecordLog {
     /// the range, and the earliest and latest Unix milliseconds. Each number has 8 bytes, big-endian.
     #[prost(bytes = "bytes", tag = "10")]
     pub time_index: ::prost::bytes::Bytes,
+    /// For a log that is shared by site: the prefix, the step of its size, and for each site that has lost entries its name, its
+    /// first offset, and a byte that is 1 if the size limit was the cause. A text follows its length, which is a varint. Each number
+    /// has 8 bytes, big-endian.
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    pub shares: ::core::option::Option<::prost::bytes::Bytes>,
+    /// the size of such a log
+    #[prost(uint64, tag = "12")]
+    pub shared_bytes: u64,
+    /// the part of it that the leader has not measured; all bits are set after any other change
+    #[prost(uint64, tag = "13")]
+    pub unmeasured_bytes: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordChunk {
@@ -2248,6 +2291,9 @@ pub struct GroupLook {
     /// restricts the log entries to these captured messages; older releases ignore it
     #[prost(message, optional, tag = "7")]
     pub history: ::core::option::Option<HistorySelection>,
+    /// with a count of 1: also requests the sites' parts of the log
+    #[prost(bool, tag = "8")]
+    pub usage: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistorySelection {
@@ -2295,6 +2341,13 @@ pub struct GroupSeen {
     /// with a log that was requested by name: the member's free disk space
     #[prost(uint64, optional, tag = "13")]
     pub free_bytes: ::core::option::Option<u64>,
+    /// with `usage`, if the log is shared by site
+    #[prost(string, optional, tag = "14")]
+    pub share_prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// Likewise, for each site: its name, the number of its entries, their size, the first offset, the time of that append, and a
+    /// byte that is 1 if its share is full. Encoded as RecordLog.shares.
+    #[prost(bytes = "bytes", tag = "15")]
+    pub sites: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SeenConsumer {

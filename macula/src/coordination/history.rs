@@ -1,14 +1,14 @@
-//! Reads a captured log by topic and time.
+//! Reads a captured log by topic and time, and manages its sites' shares.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use macula_platform::node;
-use macula_proto::UnixMillis;
+use macula_proto::{UnixMillis, spelling};
 use macula_pubsub::Pattern;
 use tokio::time::Instant;
 
-use super::{HistoryPage, Log, LogOffset};
+use super::{CoordinationError, HistoryPage, Log, LogOffset, LogUsage};
 use crate::node::wiring::renames::renamed_sites;
 use crate::{Answer, Error, Node};
 
@@ -118,6 +118,61 @@ impl Log {
             Ok(page)
         })
     }
+
+    /// Returns the age of the log's entries, and each site's part if the log is [shared by site](Self::share_by_site).
+    ///
+    /// # Errors
+    /// As for [`history`](Self::history).
+    pub fn usage(&self) -> Answer<LogUsage> {
+        let log = self.inner.clone();
+        self.node.on_node(async move { Ok(log.usage().await?) })
+    }
+
+    /// Compresses the log, and makes the largest sites lose their oldest entries first when it exceeds its size limit. An entry's site
+    /// is the level of its topic that follows `scope.prefix`. This is permanent, and members of release 0.4.0 cannot read the result.
+    ///
+    /// # Errors
+    /// [`Error::Coordination`] if a member runs such a release, or this node's upgrade is on hold. Also as for [`history`](Self::history).
+    pub fn share_by_site(&self) -> Answer<()> {
+        let log = self.inner.clone();
+        let prefix = spelling::canonical(&self.node.operator().config().scope.prefix).into_owned();
+        let is_held = self.node.operator().data_dir().is_some_and(macula_files::upgrade::is_held);
+        self.node.on_node(async move {
+            if is_held {
+                let why =
+                    "this would prevent a downgrade: delete `upgrade.hold` from the data directory first";
+                return Err(CoordinationError::Unwilling(why.into()).into());
+            }
+            Ok(log.share_by_site(&prefix).await?)
+        })
+    }
+
+    /// Deletes a site's entries from a log that is [shared by site](Self::share_by_site), also those under its earlier names.
+    ///
+    /// # Errors
+    /// [`Error::Coordination`] if the log is not shared. Also as for [`history`](Self::history).
+    pub fn delete_site(&self, site: &str) -> Answer<()> {
+        let log = self.inner.clone();
+        let mut current = format!("{}.", spelling::canonical(&self.node.operator().config().scope.prefix));
+        spelling::push_level(site, &mut current);
+        current.push_str(".#");
+        let earlier = earlier_patterns(&self.node, &current);
+        self.node.on_node(async move {
+            for site in earlier.iter().chain([&current]).filter_map(|pattern| pattern.rsplit('.').nth(1)) {
+                log.delete_site(site).await?;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Returns the logs that `node` captures into, each with its pattern, and the number of appends to them.
+pub fn captures(node: &Node) -> (Vec<(Log, String)>, u64) {
+    let (targets, appends) = node.inner.groups.captures.list();
+    let logs = targets
+        .into_iter()
+        .filter_map(|(it, pattern)| Some((node.log_in(it.realm, it.log.as_str()).ok()?, pattern)));
+    (logs.collect(), appends)
 }
 
 /// Returns `pattern` under the earlier names of the site whose prefix it has.

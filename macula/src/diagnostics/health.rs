@@ -83,6 +83,11 @@ impl HealthCheck {
     }
 }
 
+/// Replaces the findings of `macula-history`, which runs above this crate.
+pub fn set_history_checks(node: &Node, findings: Vec<HealthFinding>) {
+    *node.inner.history_checks.lock() = findings;
+}
+
 impl Node {
     /// Evaluates the node's health without waiting for the runtime probes.
     pub(crate) fn health_now(&self) -> HealthReport {

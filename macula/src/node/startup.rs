@@ -303,6 +303,7 @@ fn open(
         runtime_probes,
         registry,
         app_metrics: Mutex::default(),
+        history_checks: Default::default(),
         trust_store,
         credentials,
         certificates,

@@ -8,7 +8,8 @@ use std::process::Command;
 
 use crate::web;
 
-pub(super) const ALL: [&str; 6] = ["curl", "mosquitto", "openssl", "promtool", "python3", "root"];
+pub(super) const ALL: [&str; 8] =
+    ["curl", "influxd", "mosquitto", "openssl", "promtool", "python3", "root", "victoria"];
 
 /// Returns whether the test `name` needs any of `requirements`.
 pub(super) fn needs_any(name: &str, requirements: &[&str]) -> bool {
@@ -32,6 +33,7 @@ fn is_available(requirement: &str) -> bool {
             let has_broker = web::find("mosquitto").is_some() || Path::new("/usr/sbin/mosquitto").exists();
             has_broker && web::find("mosquitto_pub").is_some()
         }
+        "victoria" => web::find("victoria-metrics").is_some(),
         program => web::find(program).is_some(),
     }
 }

@@ -16,13 +16,14 @@ use crate::command::{cargo, output, watch};
 const INTERNAL: &str = "macula-gateway-core";
 
 /// The libraries that no release had. They are described too, because the others may re-export their items.
-const UNRELEASED_LIBRARIES: [&str; 6] = [
+const UNRELEASED_LIBRARIES: [&str; 7] = [
     "macula-backup",
     "macula-checker",
     "macula-files",
     "macula-fleet",
     "macula-gateway-clients",
     "macula-gateway-sessions",
+    "macula-history",
 ];
 
 /// The rustdoc flags that `cargo semver-checks` needs. They require `RUSTC_BOOTSTRAP` on a stable toolchain.

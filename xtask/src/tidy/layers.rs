@@ -11,7 +11,7 @@ const RULE: &str = "layers";
 
 /// Each crate with its level and the workspace crates that it may depend on, where `None` allows all lower ones.
 /// A crate's tests may use all lower crates and the crate itself.
-const LAYERS: [(&str, u8, Option<&[&str]>); 39] = [
+const LAYERS: [(&str, u8, Option<&[&str]>); 40] = [
     ("macula-testkit", 0, Some(&[])),
     ("macula-proto", 0, Some(&[])),
     ("macula-files", 0, Some(&[])),
@@ -54,7 +54,12 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 39] = [
     ("macula", 9, None),
     ("macula-fleet", 10, Some(&["macula-proto", "macula"])),
     ("macula-http", 10, Some(&["macula-proto", "macula"])),
-    ("macula-console", 11, Some(&["macula-proto", "macula", "macula-http", "macula-fleet"])),
+    ("macula-history", 11, Some(&["macula-proto", "macula", "macula-http"])),
+    (
+        "macula-console",
+        12,
+        Some(&["macula-proto", "macula", "macula-http", "macula-fleet", "macula-history"]),
+    ),
     (
         "macula-gateway-clients",
         11,

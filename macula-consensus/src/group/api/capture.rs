@@ -1,6 +1,7 @@
 //! The requests of a capturing node, and the format of captured entries.
 
 use bytes::Bytes;
+use macula_consensus_store::shares::CAPTURED_PREFIX;
 use macula_proto::{Name, NodeId, PublicationTime, decode, wire};
 use macula_transport::Transport;
 use prost::Message as _;
@@ -9,7 +10,6 @@ use crate::LogStore;
 use crate::group::api::log::Log;
 use crate::group::error::{CoordinationError, Result};
 use crate::objects::codec::id_out;
-use crate::objects::time_index::CAPTURED_PREFIX;
 use crate::objects::{Answer, CaptureInfo, Ended, LogInfo, Nonce, QueueOperation};
 use crate::raft::LogEntry;
 

@@ -206,7 +206,7 @@ impl<T: Transport, S: LogStore> Log<T, S> {
                 page = seen.entries.into();
             }
             // An entry that has been trimmed meanwhile is reported as missed by a later pull.
-            let Some(entry) = page.pop_front().filter(|entry| entry.offset == offset) else { continue };
+            let Some(entry) = page.pop_front_if(|entry| entry.offset == offset) else { continue };
             if attempt > 0 {
                 let event = if attempt == 1 { "delivered" } else { "redelivered" };
                 self.client.agent.metrics.count_entries(event, 1);

@@ -29,7 +29,7 @@ use crate::group::member::rollback::DiskAudit;
 use crate::group::wire::message::RequestBody;
 use crate::group::wire::messenger::Messenger;
 use crate::lease::{KeptAlive, LeaseTable, LeaseTableEffect, RoundId, SteadyClock, Ticket};
-use crate::objects::{Change, Command, GroupVersion, Objects, SessionChange, SessionId};
+use crate::objects::{Change, Command, GroupVersion, Objects, Request, SessionChange, SessionId};
 use crate::raft::{Group, GroupError, GroupStatus};
 use crate::{LogStore, VoterId};
 
@@ -38,6 +38,8 @@ pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between membership planning passes.
 const PLAN_PERIOD: Duration = Duration::from_millis(250);
+
+const MEASUREMENT_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Delay between a new leader's attempts to confirm its leadership with a quorum.
 const BARRIER_PAUSE: Duration = Duration::from_millis(10);
@@ -105,13 +107,15 @@ pub(crate) struct LeaderTask<T: Transport, S: LogStore> {
     pub(super) stepping: bool,
     /// Time of the last failed membership change.
     failed_at: Option<Instant>,
-    /// Whether a time-driven command (trim or resume) is being proposed.
+    /// Whether a time-driven command (trim, eviction or resume) is being proposed.
     deciding: bool,
     /// Callers waiting for a version upgrade.
     upgrading: Vec<(GroupVersion, oneshot::Sender<bool>)>,
     /// Time of the last failed upgrade attempt, usually due to a member that does not support the newest
     /// version.
     outdated_at: Option<Instant>,
+    /// Time at which a shared log last could not be measured.
+    unmeasurable_at: Option<Instant>,
 }
 
 impl<T: Transport, S: LogStore> LeaderTask<T, S> {
@@ -147,6 +151,7 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             deciding: false,
             upgrading: Vec::new(),
             outdated_at: None,
+            unmeasurable_at: None,
         }
     }
 
@@ -479,7 +484,9 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             self.prompt_candidates(&status);
         }
         self.upgrade();
-        if let Some(command) = self.due().filter(|_| !self.deciding) {
+        if !self.deciding
+            && let Some(command) = self.due().or_else(|| self.eviction())
+        {
             self.deciding = true;
             self.propose(command);
         }
@@ -569,6 +576,25 @@ impl<T: Transport, S: LogStore> LeaderTask<T, S> {
             return is_over.then_some(Command::Resume { epoch });
         }
         is_trim_due.then_some(Command::Trim { stamp })
+    }
+
+    /// Measures the shared logs that have changed, and returns the first result.
+    fn eviction(&mut self) -> Option<Command> {
+        if self.unmeasurable_at.is_some_and(|at| at.elapsed() < MEASUREMENT_RETRY_DELAY) {
+            return None;
+        }
+        for log in self.group.with_objects(Objects::unmeasured_logs) {
+            if let Ok(Some(operation)) = self.group.plan_eviction(&log) {
+                let request = Request::Queue { log, operation };
+                return Some(Command::Asked {
+                    by: self.agent.me(),
+                    stamp: self.agent.env.clock.unix(),
+                    request,
+                });
+            }
+            self.unmeasurable_at = Some(Instant::now());
+        }
+        None
     }
 
     pub(super) fn update_dismissed(&mut self) {

@@ -17,7 +17,7 @@ use crate::group::error::Result;
 use crate::group::member::agent::{Member, send_to_leader_task};
 use crate::group::wire::messenger::{Messenger, VERSION_QUERY_TIMEOUT};
 use crate::group::wire::server::Responder;
-use crate::objects::{Answer, Command, GroupVersion, Objects, Request};
+use crate::objects::{Answer, Command, GroupVersion, Objects, QueueOperation, Request};
 use crate::raft::{Group, GroupError};
 
 impl<T: Transport, S: LogStore> Responder<T, S> {
@@ -46,6 +46,13 @@ impl<T: Transport, S: LogStore> Responder<T, S> {
                 self.agent.shares.exceeded(&member.group, &self.agent.env.store, from, &request)
         {
             return Box::pin(member.group.refuse_entries(from, &request, refusal)).await;
+        }
+        if let Request::Queue { log, operation } = &mut request
+            && let QueueOperation::Pull { consumer, session, request, count } = *operation
+            && let absent = member.group.gaps_ahead(log, consumer)?
+            && !absent.is_empty()
+        {
+            *operation = QueueOperation::PullAround { consumer, session, request, count, absent };
         }
         if let Request::OpenSession { ttl, .. } = &mut request {
             // Renewals that cross the internet would arrive too late for a short lease.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use macula_proto::{UnixMillis, wire};
 
-use crate::LogStore;
 use crate::group::session::search::Selection;
 use crate::group::wire::fields::{MessageError, node_in};
 use crate::objects::codec::id_out;
@@ -17,6 +16,7 @@ use crate::objects::{
     RequestInfo, Retention, SessionId, SessionInfo, recovery,
 };
 use crate::raft::{Group, GroupError, LogEntry};
+use crate::{LogStore, SiteShare};
 
 /// Maximum number of items on a page.
 pub(crate) const PAGE_MAX: usize = 256;
@@ -38,6 +38,7 @@ pub(crate) enum Query {
     LogEntries { log: LogName, from: LogOffset },
     LogRange { log: LogName, from: LogOffset, count: NonZeroU32 },
     History { log: LogName, from: LogOffset, selection: Selection },
+    Usage(LogName),
     Pull { log: LogName, consumer: ConsumerId, session: SessionId, request: RequestId },
     Sessions(Option<SessionId>),
 }
@@ -59,10 +60,23 @@ pub(crate) struct QueryResult {
     pub(crate) searched: Option<LogOffset>,
     /// The free space on the disk of the member that has described a log.
     pub(crate) free_bytes: Option<u64>,
+    /// The prefix of a log that is shared by site, and the sites' parts.
+    pub(crate) share_prefix: Option<String>,
+    pub(crate) sites: Vec<SiteShare>,
 }
 
 /// Runs a query against the local state.
 pub(crate) fn run_query<S: LogStore>(group: &Group<S>, query: &Query) -> Result<QueryResult, GroupError> {
+    if let Query::Usage(name) = query
+        && let Some(log) = group.with_objects(|objects| objects.log(name))
+    {
+        let entries = group.log_entries(log.id, log.first, log.next, 0)?;
+        let rules = group.share_rules(log.id);
+        let sites =
+            rules.as_ref().map(|rules| group.site_usage(&log, rules)).transpose()?.unwrap_or_default();
+        let share_prefix = rules.map(|rules| rules.prefix.clone());
+        return Ok(QueryResult { logs: vec![log], entries, share_prefix, sites, ..QueryResult::default() });
+    }
     if let Query::LogEntries { log, from }
     | Query::LogRange { log, from, .. }
     | Query::History { log, from, .. } = query
@@ -104,7 +118,7 @@ fn query_objects(objects: &Objects, query: &Query) -> QueryResult {
         Query::LockRequests(name) => seen.requests = objects.lock_requests(name, 0, PAGE_MAX),
         Query::Log(name) => seen.logs = objects.log(name).into_iter().collect(),
         Query::Logs(after) => seen.logs = objects.logs(after.as_ref(), PAGE_MAX),
-        Query::LogEntries { .. } | Query::LogRange { .. } | Query::History { .. } => {}
+        Query::LogEntries { .. } | Query::LogRange { .. } | Query::History { .. } | Query::Usage(_) => {}
         Query::Pull { log, consumer, session, request } => {
             seen.pull = objects.pull_outcome(log, *consumer, *session, *request);
         }
@@ -129,10 +143,12 @@ impl Query {
             Self::LogEntries { log, from }
             | Self::LogRange { log, from, .. }
             | Self::History { log, from, .. } => (Objects::LogEntries, named(log), false, from.0),
+            Self::Usage(log) => (Objects::LogEntries, named(log), false, 0),
             Self::Sessions(after) => (Objects::Sessions, after.as_ref().map(ToString::to_string), true, 0),
         };
         let count = match self {
             Self::LogRange { count, .. } => count.get(),
+            Self::Usage(_) => 1,
             _ => 0,
         };
         let pull = match self {
@@ -140,7 +156,7 @@ impl Query {
                 consumer: Some(consumer.to_wire()),
                 session: Some(session.to_wire()),
                 request: request.0,
-                count: 0,
+                ..Default::default()
             }),
             _ => None,
         };
@@ -156,13 +172,14 @@ impl Query {
             count,
             pull,
             history,
+            usage: matches!(self, Self::Usage(_)),
         }
     }
 
     pub(crate) fn from_wire(query: wire::GroupLook) -> Result<Self, MessageError> {
         use wire::GroupObjects as Objects;
         let objects = query.objects();
-        let wire::GroupLook { name, list, from, count, pull, history, .. } = query;
+        let wire::GroupLook { name, list, from, count, pull, history, usage, .. } = query;
         let after = !name.is_empty();
         Ok(match (objects, list) {
             (Objects::Elections, false) => Self::Election(parsed(&name)?),
@@ -181,6 +198,7 @@ impl Query {
                 None => Self::Log(parsed(&name)?),
             },
             (Objects::Logs, true) => Self::Logs(after.then(|| parsed(&name)).transpose()?),
+            (Objects::LogEntries, _) if usage => Self::Usage(parsed(&name)?),
             (Objects::LogEntries, _) => {
                 match (history.and_then(Selection::from_wire), NonZeroU32::new(count)) {
                     (Some(selection), _) => {
@@ -242,6 +260,8 @@ impl QueryResult {
             handouts: pack_handouts(&self.pull.handouts),
             missed: self.pull.missed,
             free_bytes: self.free_bytes,
+            share_prefix: self.share_prefix.clone(),
+            sites: SiteShare::encode_all(&self.sites).into(),
             searched: self.searched.map(|offset| offset.0),
         }
     }
@@ -257,6 +277,8 @@ impl QueryResult {
             entries: seen.entries.into_iter().map(entry_in).collect(),
             consumers: seen.consumers.into_iter().map(consumer_in).collect::<Result<_, _>>()?,
             free_bytes: seen.free_bytes,
+            share_prefix: seen.share_prefix,
+            sites: SiteShare::decode_all(&seen.sites).ok_or(MessageError::Wrong("invalid list of sites"))?,
             searched: seen.searched.map(LogOffset),
             capture: seen.capture.map(capture_in).transpose()?,
             pull: PullOutcome { handouts: unpack_handouts(&seen.handouts)?, missed: seen.missed },

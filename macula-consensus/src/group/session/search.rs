@@ -10,6 +10,9 @@ use crate::objects::time_index::SearchKey;
 use crate::objects::{LogInfo, LogOffset};
 use crate::raft::{Group, GroupError, LogEntry};
 
+/// Size of the compressed entries that one search examines.
+const BLOCK_BYTES_MAX: usize = 4 << 20;
+
 /// The captured messages that a search returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selection {
@@ -38,9 +41,30 @@ impl Selection {
         let mut found = Vec::new();
         let mut next = from.max(log.first).0;
         let mut bytes = 0;
+        let mut block_bytes = 0;
+        let rules = group.share_rules(log.id);
         while let Some(range) =
             group.with_objects(|it| it.time_index(&log.log)?.next_range(next..log.next.0, &self.times))
         {
+            if let Some(rules) = &rules
+                && let Some(block) = group.search_block(log.id, rules, &self.pattern, range.start)?
+            {
+                for (offset, stored) in block.within(&range).iter().filter(|(at, it)| rules.keeps(*at, it)) {
+                    if found.len() == entries_max || (bytes > 0 && bytes + stored.len() > bytes_max) {
+                        return Ok((found, LogOffset(*offset)));
+                    }
+                    bytes += stored.len();
+                    found.extend(
+                        Some(LogEntry::open(*offset, stored.clone())?).filter(|it| self.includes(it)),
+                    );
+                }
+                next = block.end.min(range.end);
+                block_bytes += block.cost_bytes;
+                if block_bytes >= BLOCK_BYTES_MAX {
+                    return Ok((found, LogOffset(next)));
+                }
+                continue;
+            }
             // The range is empty if retention has just deleted it.
             next = range.end;
             for entry in group.log_entries(log.id, LogOffset(range.start), LogOffset(range.end), bytes_max)? {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_consensus_store::shares::{Floor, ShareRules};
 use macula_proto::limits::NAME_BYTES_MAX;
 use macula_proto::wire;
 use macula_proto::wire::log_queue::Operation;
@@ -10,7 +11,7 @@ use macula_proto::wire::log_queue::Operation;
 use super::super::answer::Refusal;
 use super::super::consumer::{Handout, Settings};
 use super::super::limits::{Bounded, OPEN_ENTRIES_MAX};
-use super::super::position::{ConsumerId, LogOffset, Nonce, RequestId, SessionId};
+use super::super::position::{ConsumerId, LogId, LogOffset, Nonce, RequestId, SessionId};
 use super::request::{self, check_entries, check_size};
 use super::{CodecError, pack, unpack};
 use crate::objects::command::{ConsumerOptions, QueueOperation};
@@ -19,7 +20,9 @@ use crate::objects::limits::millis;
 impl QueueOperation {
     pub(super) fn check(&self) -> Result<(), Refusal> {
         match self {
-            Self::OpenCapture { pattern: Some(pattern), .. } => {
+            Self::OpenCapture { pattern: Some(pattern), .. }
+            | Self::ShareBySite { prefix: pattern }
+            | Self::DeleteSite { site: pattern } => {
                 check_size(Bounded::PatternBytes, pattern.len(), NAME_BYTES_MAX)
             }
             Self::Capture { entries, .. } => check_entries(entries),
@@ -30,8 +33,31 @@ impl QueueOperation {
         }
     }
 
-    pub(super) fn into_wire(self) -> Operation {
-        match self {
+    pub(super) fn into_wire(self, log: String) -> wire::LogQueue {
+        let queue = wire::LogQueue { log, ..Default::default() };
+        let pull = |consumer: ConsumerId, session: SessionId, request: RequestId, count, absent| {
+            Operation::ConsumerPull(wire::ConsumerPull {
+                consumer: Some(consumer.to_wire()),
+                session: Some(session.to_wire()),
+                request: request.0,
+                count,
+                absent,
+            })
+        };
+        let operation = match self {
+            Self::ShareBySite { prefix } => return wire::LogQueue { share_prefix: Some(prefix), ..queue },
+            Self::DeleteSite { site } => return wire::LogQueue { deleted_site: Some(site), ..queue },
+            Self::Evict { id, limit, bytes, first, floors } => {
+                let mut rules = ShareRules::default();
+                let floor = |(site, offset): (String, LogOffset)| {
+                    (site, Floor { offset: offset.0, is_eviction: true })
+                };
+                rules.floors.extend(floors.into_iter().map(floor));
+                let floors = rules.encode().into();
+                let eviction =
+                    wire::LogEviction { log: Some(id.to_wire()), limit, bytes, first: first.0, floors };
+                return wire::LogQueue { eviction: Some(eviction), ..queue };
+            }
             Self::OpenCapture { nonce, floor, pattern } => {
                 Operation::CaptureOpen(wire::CaptureOpen { nonce: nonce.0, floor, pattern })
             }
@@ -50,12 +76,14 @@ impl QueueOperation {
             Self::DropConsumer { name } => {
                 Operation::ConsumerDrop(wire::ConsumerDrop { name: name.as_str().into() })
             }
-            Self::Pull { consumer, session, request, count } => Operation::ConsumerPull(wire::ConsumerPull {
-                consumer: Some(consumer.to_wire()),
-                session: Some(session.to_wire()),
-                request: request.0,
+            Self::Pull { consumer, session, request, count } => pull(consumer, session, request, count, None),
+            Self::PullAround { consumer, session, request, count, absent } => pull(
+                consumer,
+                session,
+                request,
                 count,
-            }),
+                Some(pack(absent.into_iter().map(|gap| (gap.start, gap.end)))),
+            ),
             Self::Settle { consumer, is_done, handouts } => Operation::ConsumerSettle(wire::ConsumerSettle {
                 consumer: Some(consumer.to_wire()),
                 is_done,
@@ -69,11 +97,27 @@ impl QueueOperation {
                     entry,
                 })
             }
-        }
+        };
+        wire::LogQueue { operation: Some(operation), ..queue }
     }
 
-    pub(super) fn from_wire(operation: Option<Operation>) -> Result<Self, CodecError> {
-        Ok(match operation.ok_or(CodecError::Kind("a queue operation"))? {
+    pub(super) fn from_wire(queue: wire::LogQueue) -> Result<Self, CodecError> {
+        if let Some(wire::LogEviction { log, limit, bytes, first, floors }) = queue.eviction {
+            let floors = ShareRules::decode(&floors).ok_or(CodecError::CutShort("floors"))?.floors;
+            let floors = floors.into_iter().map(|(site, floor)| (site, LogOffset(floor.offset))).collect();
+            return Ok(Self::Evict {
+                id: LogId::from_wire(log),
+                limit,
+                bytes,
+                first: LogOffset(first),
+                floors,
+            });
+        } else if let Some(prefix) = queue.share_prefix {
+            return Ok(Self::ShareBySite { prefix });
+        } else if let Some(site) = queue.deleted_site {
+            return Ok(Self::DeleteSite { site });
+        }
+        Ok(match queue.operation.ok_or(CodecError::Kind("a queue operation"))? {
             Operation::CaptureOpen(open) => {
                 Self::OpenCapture { nonce: Nonce(open.nonce), floor: open.floor, pattern: open.pattern }
             }
@@ -94,12 +138,21 @@ impl QueueOperation {
                 },
             },
             Operation::ConsumerDrop(consumer) => Self::DropConsumer { name: consumer.name.parse()? },
-            Operation::ConsumerPull(pull) => Self::Pull {
-                consumer: ConsumerId::from_wire(pull.consumer),
-                session: SessionId::from_wire(pull.session),
-                request: RequestId(pull.request),
-                count: pull.count,
-            },
+            Operation::ConsumerPull(pull) => {
+                let consumer = ConsumerId::from_wire(pull.consumer);
+                let session = SessionId::from_wire(pull.session);
+                let request = RequestId(pull.request);
+                match pull
+                    .absent
+                    .map(|absent| unpack(&absent, "gaps", |start, end| start..end))
+                    .transpose()?
+                {
+                    Some(absent) => {
+                        Self::PullAround { consumer, session, request, count: pull.count, absent }
+                    }
+                    None => Self::Pull { consumer, session, request, count: pull.count },
+                }
+            }
             Operation::ConsumerSettle(settle) => Self::Settle {
                 consumer: ConsumerId::from_wire(settle.consumer),
                 is_done: settle.is_done,

@@ -90,10 +90,7 @@ impl Request {
                 age_ms: retention.age.map(millis),
             }),
             Self::DropLog { log } => Kind::LogDrop(wire::LogDrop { log: log.as_str().into() }),
-            Self::Queue { log, operation } => Kind::LogQueue(wire::LogQueue {
-                log: log.as_str().into(),
-                operation: Some(operation.into_wire()),
-            }),
+            Self::Queue { log, operation } => Kind::LogQueue(operation.into_wire(log.as_str().into())),
         };
         wire::ObjectRequest { kind: Some(kind) }
     }
@@ -148,10 +145,9 @@ impl Request {
                 },
             },
             Kind::LogDrop(log) => Self::DropLog { log: log.log.parse()? },
-            Kind::LogQueue(queue) => Self::Queue {
-                log: queue.log.parse()?,
-                operation: QueueOperation::from_wire(queue.operation)?,
-            },
+            Kind::LogQueue(queue) => {
+                Self::Queue { log: queue.log.parse()?, operation: QueueOperation::from_wire(queue)? }
+            }
         })
     }
 

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use macula_consensus_store::shares::ShareRules;
 use macula_proto::wire::object_record::Kind;
 use macula_proto::{NodeId, UnixMillis, wire};
 
@@ -23,6 +24,7 @@ use super::super::position::{
 };
 use super::super::recovery::{self, RECOVERIES_MAX};
 use super::super::session::Session;
+use super::super::shares::Shares;
 use super::super::time_index::TimeIndex;
 use super::super::window::RequestWindow;
 use super::SnapshotError;
@@ -251,6 +253,7 @@ impl Reader {
             is_plain || self.objects.version >= GroupVersion::THIRD,
             "captures and consumers need version 3",
         )?;
+        rule(log.shares.is_none() || self.objects.version >= GroupVersion::FOURTH, "shares need version 4")?;
         self.objects.logs.insert(name, log);
         Ok(())
     }
@@ -294,6 +297,14 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, RecordError> {
     let retention = Retention { entries: record.entries, bytes: record.bytes, age };
     retention.check()?;
     let (chunks, writers) = Default::default();
+    let shares = |rules: &[u8]| {
+        let rules = ShareRules::decode(rules).ok_or(CodecError::CutShort("shares"))?.into();
+        Ok::<_, CodecError>(Shares {
+            rules,
+            bytes: record.shared_bytes,
+            unmeasured_bytes: record.unmeasured_bytes,
+        })
+    };
     Ok(Log {
         id: LogId::from_wire(record.log),
         creator: NodeId::try_from(record.creator.as_ref())?,
@@ -308,6 +319,7 @@ fn read_log(record: &wire::RecordLog) -> Result<Log, RecordError> {
         capture: None,
         time_index: TimeIndex::unpack(&record.time_index),
         consumers: BTreeMap::new(),
+        shares: record.shares.as_deref().map(shares).transpose()?,
     })
 }
 

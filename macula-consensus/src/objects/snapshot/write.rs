@@ -109,6 +109,9 @@ impl Writer {
             time_index: log.time_index.pack(),
             recovered: recovery::pack(&log.recovered),
             fence: (log.fence > FencingToken::default()).then(|| log.fence.to_wire()),
+            shares: log.shares.as_ref().map(|shares| shares.rules.encode().into()),
+            shared_bytes: log.shares.as_ref().map_or(0, |shares| shares.bytes),
+            unmeasured_bytes: log.shares.as_ref().map_or(0, |shares| shares.unmeasured_bytes),
         }));
         for chunk in &log.chunks {
             self.put(Kind::Chunk(wire::RecordChunk {

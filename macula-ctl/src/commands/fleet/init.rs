@@ -150,6 +150,10 @@ async fn capture(client: &Client, log: &str, pattern: &str, bytes: u64) -> Resul
             .send::<Value>(Method::POST, "/v1/logs/retain", &json!({ "name": log, "bytes": bytes }))
             .await?;
         note(&format!("created the log `{log}`, which keeps {}", size(bytes)));
+        // A further server may run a release without shares, and `health` then keeps suggesting them.
+        if let Err(error) = client.send::<()>(Method::POST, "/v1/logs/share", &json!({ "log": log })).await {
+            note(&format!("could not give each site its share of it: {error}"));
+        }
     }
     Ok(())
 }

@@ -34,6 +34,7 @@ impl Node {
             .chain(self.contact_check())
             .chain(self.platform_checks())
             .chain(self.durable_checks())
+            .chain(self.inner.history_checks.lock().clone())
             .chain(self.gateway_checks())
             .chain(self.scope_check())
             .chain(super::site_name::name_check(self))

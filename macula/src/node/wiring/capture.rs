@@ -69,6 +69,7 @@ struct Table {
     is_running: bool,
     sources: BTreeMap<Target, Source>,
     tasks: BTreeMap<Target, AbortOnDropHandle<()>>,
+    appends: u64,
 }
 
 /// A captured log.
@@ -166,6 +167,13 @@ impl Captures {
             }
         }
         found
+    }
+
+    /// Returns the captures with their patterns, and the number of their appends during this run.
+    pub(crate) fn list(&self) -> (Vec<(Target, String)>, u64) {
+        let targets: Vec<Target> = self.table.lock().sources.keys().cloned().collect();
+        let with_pattern = |target| self.backlog(&target)?.patterns.pop().map(|pattern| (target, pattern));
+        (targets.into_iter().filter_map(with_pattern).collect(), self.table.lock().appends)
     }
 
     /// Starts a capture, or changes its pattern. Must not be cancelled.
@@ -336,6 +344,7 @@ impl Captures {
             let next_append = Instant::now() + APPEND_INTERVAL;
             unreviewed_bytes += batch.entries.iter().map(Bytes::len).sum::<usize>();
             log.capture(source.nonce, batch.first, batch.missed, batch.entries).await?;
+            self.table.lock().appends += 1;
             for mut message in batch.messages {
                 message.acknowledge();
             }

@@ -15,7 +15,7 @@ const PIN: &str = "put the server's own certificate in `certificate_file` to pin
 const NO_COMMON_VERSION: &str = "the server supports neither TLS 1.2 nor TLS 1.3: enable one of them there";
 
 /// Describes a failed TLS handshake.
-pub(crate) fn failure(error: &io::Error) -> String {
+pub fn failure(error: &io::Error) -> String {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
             format!("TLS handshake failed: the server closed the connection: {CHECK_SCHEME}")
@@ -26,7 +26,7 @@ pub(crate) fn failure(error: &io::Error) -> String {
 
 /// Describes an error from reading or writing a connection, with or without TLS. In TLS 1.3, a server refuses
 /// the client's certificate after the handshake, so that error comes from the first read.
-pub(crate) fn describe(error: &io::Error) -> String {
+pub fn describe(error: &io::Error) -> String {
     match error.get_ref().and_then(|cause| cause.downcast_ref::<Error>()) {
         Some(cause) => tls_error(cause),
         None if error.kind() == ErrorKind::UnexpectedEof => "the other side closed the connection".into(),

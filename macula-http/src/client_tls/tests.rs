@@ -18,7 +18,7 @@ use super::*;
 const HOST: &str = "broker.example";
 
 fn sample(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tls/samples").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("src/client_tls/samples").join(name)
 }
 
 fn chain(name: &str) -> Vec<CertificateDer<'static>> {
@@ -125,7 +125,7 @@ async fn refusals_name_the_flaw_and_pinning_overrides_them() {
 
 #[tokio::test]
 async fn system_cas_need_a_subject_alt_name() {
-    let client = system_config(&chain("ca")).unwrap();
+    let client = config_with_roots(chain("ca")).unwrap();
     Server::new("ec-alt-name").connect(client.clone(), "other.example").await.unwrap();
     assert_fails(Server::new("ec-v1").connect(client.clone(), HOST).await, "X.509 version 1");
     assert_fails(Server::new("ec-v3").connect(client, HOST).await, "has no subjectAltName");

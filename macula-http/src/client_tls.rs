@@ -1,4 +1,4 @@
-//! Server verification for links and bridges, by a pinned public key or a trusted CA.
+//! Server verification for links, bridges and the export of a history, by a pinned public key or a trusted CA.
 
 mod certificate;
 mod errors;
@@ -15,11 +15,14 @@ use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, Uni
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
 use self::certificate::{Certificate, is_signature_valid};
-pub(crate) use self::errors::{describe, failure};
+pub use self::errors::{describe, failure};
 
 /// Builds a client configuration for `certificate_file`, which trusts each certificate both as a pinned key
 /// and as a CA.
-pub(crate) fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<ClientConfig>, Error> {
+///
+/// # Errors
+/// A certificate is malformed.
+pub fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<ClientConfig>, Error> {
     let verifier = Arc::new(Verifier::new(certificates)?);
     let config = ClientConfig::builder_with_provider(default_provider().into());
     let config = config.with_safe_default_protocol_versions()?;
@@ -27,10 +30,24 @@ pub(crate) fn config(certificates: &[CertificateDer<'static>]) -> Result<Arc<Cli
 }
 
 /// Builds a client configuration for the system's CAs. It pins no keys and ignores common names.
-pub(crate) fn system_config(roots: &[CertificateDer<'static>]) -> Result<Arc<ClientConfig>, Error> {
+///
+/// # Errors
+/// The system has no usable CA certificate.
+pub fn system_config() -> Result<Arc<ClientConfig>, Error> {
+    config_with_roots(rustls_native_certs::load_native_certs().certs)
+}
+
+fn config_with_roots(certificates: Vec<CertificateDer<'static>>) -> Result<Arc<ClientConfig>, Error> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates);
+    if roots.is_empty() {
+        return Err(Error::General(
+            "this system has no CA certificates: install them, or set `certificate_file`".into(),
+        ));
+    }
     let config = ClientConfig::builder_with_provider(default_provider().into());
     let config = config.with_safe_default_protocol_versions()?;
-    Ok(Arc::new(config.with_root_certificates(root_store(roots)?).with_no_client_auth()))
+    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
 fn root_store(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore, Error> {

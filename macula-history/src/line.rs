@@ -1,0 +1,218 @@
+//! Formats readings as InfluxDB line protocol.
+//!
+//! The databases that read this format differ in their escapes. Only those that all of them understand are used.
+
+use std::collections::{HashMap, HashSet};
+use std::fmt::Write as _;
+
+use macula_proto::{PublicationTime, spelling};
+use serde_json::Value;
+
+/// Maximum size of a payload that is exported, which is InfluxDB's limit for a string.
+const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
+
+/// Maximum number of fields of a JSON payload. A larger one is a document rather than a reading, and is exported as text.
+const FIELDS_MAX: usize = 256;
+
+/// Maximum length of a field's name.
+const NAME_BYTES_MAX: usize = 127;
+
+/// Minimum number of topics whose latest times are remembered.
+const TOPICS_MIN: usize = 20_000;
+
+/// The names of the tags and of the field that the writer adds, and those that a database reserves.
+const RESERVED: [&str; 12] = [
+    "site",
+    "topic",
+    "repeat",
+    "time_uncertain",
+    "time",
+    "timestamp",
+    "_time",
+    "_field",
+    "_measurement",
+    "_value",
+    "_start",
+    "_stop",
+];
+
+/// Formats the messages of one log, in their order.
+///
+/// The site and the topic become tags, and the members of a JSON payload fields. Readings of one topic and millisecond get the
+/// tag `repeat` from the second on, so that none replaces another.
+///
+/// ```
+/// use macula::pubsub::{PublicationTime, UnixMillis};
+/// use macula_history::LineWriter;
+///
+/// let mut writer = LineWriter::new("readings", "sites");
+/// let time = PublicationTime::uncertain(UnixMillis(1_500));
+/// assert_eq!(
+///     writer.line("sites.van.meter.hall", time, br#"{"power":{"l1":7.5}}"#),
+///     "readings,site=van,topic=meter/hall power_l1=7.5,time_uncertain=true 1500000000\n"
+/// );
+/// ```
+#[derive(Debug)]
+pub struct LineWriter {
+    measurement: String,
+    prefix: String,
+    /// For each topic, the time of its latest reading and the number of earlier ones with that time.
+    latest: HashMap<String, (u64, u32)>,
+    /// The former content of `latest`, from when it was full.
+    older: HashMap<String, (u64, u32)>,
+}
+
+impl LineWriter {
+    /// Creates a writer for the topics of a fleet whose `scope.prefix` is `prefix`.
+    pub fn new(measurement: &str, prefix: &str) -> Self {
+        Self {
+            // Not all databases unescape an equals sign in a measurement.
+            measurement: escape_name(&measurement.replace('=', "_")),
+            prefix: format!("{}.", spelling::canonical(prefix)),
+            latest: HashMap::new(),
+            older: HashMap::new(),
+        }
+    }
+
+    /// Returns the line for a message, with its line break. The topic may have either spelling.
+    pub fn line(&mut self, topic: &str, time: PublicationTime, payload: &[u8]) -> String {
+        let topic = spelling::canonical(topic);
+        let mut line = self.measurement.clone();
+        let repeat = self.count_repeat(&topic, time.at.0);
+        if repeat > 0 {
+            let _ = write!(line, ",repeat={repeat}");
+        }
+        let (site, local) =
+            topic.strip_prefix(&self.prefix).and_then(|rest| rest.split_once('.')).unwrap_or(("", &topic));
+        for (tag, value) in
+            [("site", spelling::level(site).into_owned()), ("topic", spelling::to_mqtt(local))]
+        {
+            if !value.is_empty() {
+                let _ = write!(line, ",{tag}={}", escape_name(&value));
+            }
+        }
+        let mut fields = fields_of(payload);
+        fields.extend(time.is_uncertain.then(|| "time_uncertain=true".into()));
+        let _ = writeln!(line, " {} {}", fields.join(","), u128::from(time.at.0) * 1_000_000);
+        line
+    }
+
+    fn count_repeat(&mut self, topic: &str, time_ms: u64) -> u32 {
+        let previous = self.latest.get(topic).or_else(|| self.older.get(topic));
+        let repeat =
+            previous.filter(|(at, _)| *at == time_ms).map_or(0, |(_, repeat)| repeat.saturating_add(1));
+        if self.latest.len() >= TOPICS_MIN {
+            self.older = std::mem::take(&mut self.latest);
+        }
+        self.latest.insert(topic.to_owned(), (time_ms, repeat));
+        repeat
+    }
+}
+
+/// Returns at least one field. A name never has two types, unless JSON members do.
+fn fields_of(payload: &[u8]) -> Vec<String> {
+    let text =
+        str::from_utf8(payload).ok().filter(|text| !text.is_empty() && text.len() <= PAYLOAD_BYTES_MAX);
+    let Some(text) = text.map(|text| text.trim_start_matches('\u{feff}')) else {
+        return vec![format!("payload_bytes={}i", payload.len())];
+    };
+    let text = match serde_json::from_str(text) {
+        Ok(Value::String(quoted)) => quoted,
+        Ok(value @ (Value::Object(_) | Value::Array(_))) => {
+            let mut fields = Fields::default();
+            if fields.add("", &value).is_some() && !fields.written.is_empty() {
+                return fields.written;
+            }
+            text.to_owned()
+        }
+        _ => text.to_owned(),
+    };
+    if let Some(number) = text.trim().parse::<f64>().ok().filter(|number| number.is_finite()) {
+        return vec![format!("value={}", float(number))];
+    }
+    let switch = match text.trim().to_ascii_lowercase().as_str() {
+        "on" | "true" => Some("value=1".to_owned()),
+        "off" | "false" => Some("value=0".to_owned()),
+        _ => None,
+    };
+    switch.into_iter().chain([format!("text={}", quote(&text))]).collect()
+}
+
+/// The fields of a JSON payload.
+#[derive(Default)]
+struct Fields {
+    written: Vec<String>,
+    names: HashSet<String>,
+}
+
+impl Fields {
+    /// Adds a value and its members, and returns `None` if that exceeds a limit.
+    fn add(&mut self, name: &str, value: &Value) -> Option<()> {
+        if name.len() > NAME_BYTES_MAX {
+            return None;
+        }
+        let nested =
+            |member: &str| if name.is_empty() { member.to_owned() } else { format!("{name}_{member}") };
+        let value = match value {
+            Value::Null => return Some(()),
+            Value::Object(members) => {
+                return members.iter().try_for_each(|(member, value)| self.add(&nested(member), value));
+            }
+            Value::Array(items) => {
+                return items
+                    .iter()
+                    .enumerate()
+                    .try_for_each(|(index, item)| self.add(&nested(&index.to_string()), item));
+            }
+            Value::Bool(flag) => flag.to_string(),
+            // A device may write the same member as 21 and as 21.5.
+            Value::Number(number) => float(number.as_f64()?),
+            Value::String(text) => quote(text),
+        };
+        let mut name = name.to_owned();
+        while name.is_empty() || RESERVED.contains(&name.as_str()) || !self.names.insert(name.clone()) {
+            name.push('_');
+        }
+        self.written.push(format!("{}={value}", escape_name(&name)));
+        (self.written.len() <= FIELDS_MAX).then_some(())
+    }
+}
+
+fn float(number: f64) -> String {
+    if number == 0.0 || (1e-6..1e18).contains(&number.abs()) {
+        number.to_string()
+    } else {
+        format!("{number:e}")
+    }
+}
+
+/// Escapes a measurement, a tag or the name of a field. Characters without a portable escape are percent-encoded.
+fn escape_name(name: &str) -> String {
+    let mut escaped = String::with_capacity(name.len());
+    for character in name.chars() {
+        match character {
+            ',' | '=' | ' ' => escaped.extend(['\\', character]),
+            '\\' | '"' | '\0'..='\x1f' | '\x7f' => _ = write!(escaped, "%{:02X}", u32::from(character)),
+            _ => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+/// Quotes a string. A line break would end the line for some databases, so it is stored as `\n` or `\r`.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => quoted.extend(['\\', character]),
+            '\n' => quoted.push_str(r"\\n"),
+            '\r' => quoted.push_str(r"\\r"),
+            _ => quoted.push(character),
+        }
+    }
+    quoted + "\""
+}
+
+#[cfg(test)]
+#[path = "line_test.rs"]
+mod tests;
