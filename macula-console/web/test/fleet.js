@@ -391,7 +391,9 @@ test('the chart covers all readings of its period, also at a node that cannot te
 
 test('events name nodes, requests and topics as an operator knows them', async (context) => {
   const generated = generatedFleet(10);
-  const { id: van } = generated.members[1];
+  // The generated ids all begin alike, and are not in base32.
+  const van = ''.padEnd(52, 'van');
+  generated.members[1].id = van;
   /** @type {[string, Record<string, string>, string][]} */
   const cases = [
     ['remote_change', { peer: van, user: '', request: 'PUT /v1/fleet', outcome: '200 OK' }, 'van-1 asked this node to apply a fleet file.'],

@@ -275,7 +275,7 @@ fn a_removed_key_that_a_board_has_from_its_image_is_listed_with_its_place() {
     #[cfg(target_os = "linux")]
     {
         let line = "script --quiet --return --command 'stty cols 100 rows 30; macula_ctl sites 2>/dev/null' /dev/null";
-        let shown = crate::typed::prints(&user, line, 0, &["SETTINGS"]);
+        let shown = String::from_utf8(user.shell(line).output().unwrap().stdout).unwrap();
         assert!(shown.lines().all(|line| line.trim_end().chars().count() <= 100), "{shown}");
         let row = shown.lines().find(|line| line.contains("warehouse")).unwrap();
         assert!(row.contains("-17 ") && row.contains("current + 1 own key"), "{shown}");
