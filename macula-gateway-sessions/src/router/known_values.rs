@@ -342,6 +342,12 @@ impl KnownValues {
             && self.payload_hash(value).is_none_or(|hash| !routed.contains(&Some(hash)))
     }
 
+    /// Returns whether the last message from the durable subscription was that of a stored `value`.
+    pub(super) fn has_routed(&self, value: &Message) -> bool {
+        let last = self.state(&value.topic).and_then(|state| state.durable?.value?.payload);
+        last.is_some() && last == self.payload_hash(value)
+    }
+
     /// Returns whether an incomplete lookup has missed a value, and no backlog has brought it. None does
     /// if the value is older than the subscription.
     pub(super) fn was_missed(&self, value: &Message, looked_up_at: Instant) -> bool {

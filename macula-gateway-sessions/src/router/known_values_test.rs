@@ -75,3 +75,24 @@ async fn a_value_may_precede_its_backlog_unless_its_message_was_overwritten() {
         assert_eq!(known.may_precede_backlog(value), expected);
     }
 }
+
+#[tokio::test]
+async fn a_value_that_corrects_a_lookup_after_its_message_is_known_as_routed() {
+    let node = Node::builder().listen("127.0.0.1:0").start().await.unwrap();
+    let old = store(&node, "closed").await;
+    let new = store(&node, "open").await;
+    node.shutdown().await;
+    pause();
+    let value = &new.values[0];
+    let mut queued = value.clone();
+    queued.is_retained = false;
+    let mut known = KnownValues::new();
+    known.peer_returned();
+
+    known.delivered(&value.topic, Some(&queued), Subscribers::Durable);
+    let subscribed_at = look_up(&mut known, &old);
+    advance(2 * SETTLE_TIME).await;
+    look_up(&mut known, &new);
+    assert!(known.is_lacking(&value.topic, Some(value), true, subscribed_at));
+    assert!(known.has_routed(value) && !known.has_routed(&old.values[0]));
+}

@@ -160,8 +160,13 @@ impl Router {
                     || (is_scoped && is_durable && known_values.was_missed(value, looked_up_at))
             };
             let list = if known_values.is_lacking(topic, value, is_durable, looked_up_at) {
-                let is_early = is_durable && value.is_some_and(|it| known_values.may_precede_backlog(it));
-                if is_early { &mut lacking.retained } else { &mut lacking.live }
+                let is_also_queued =
+                    |value| known_values.may_precede_backlog(value) || known_values.has_routed(value);
+                if is_durable && value.is_some_and(is_also_queued) {
+                    &mut lacking.retained
+                } else {
+                    &mut lacking.live
+                }
             } else if value.is_some_and(was_missed) {
                 &mut lacking.retained
             } else {
