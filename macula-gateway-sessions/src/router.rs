@@ -3,6 +3,7 @@
 //! ```text
 //!   feed: all patterns of all clients ──► audience of the topic ──► queue of each session
 //!   cursors.rs: the live or the durable copy of a message ──► persistent sessions
+//!   resent.rs: the first copies of messages that devices have resent after a crash
 //!   groups.rs: one mesh subscription per shared subscription ──► one member
 //!   unreadable.rs: messages that no member here may read ──► the members on other nodes
 //!   retained.rs: retained values for new subscriptions
@@ -16,6 +17,7 @@ mod cursors;
 mod groups;
 mod known_values;
 mod refresh;
+mod resent;
 mod retained;
 mod similar;
 mod subscriber;
@@ -234,6 +236,9 @@ impl Router {
             let copy =
                 if message.publisher == me { DurableCopy::Queued(position.sequence) } else { position.copy };
             cursors.advance(message.publisher, OutboxPosition { copy, ..position });
+            if message.publisher != me {
+                cursors.early.record(message, position);
+            }
         } else if message.publisher == me && audience.iter().any(Recipient::is_durable) {
             cursors.own_ignored = Some(position);
         }
@@ -322,6 +327,9 @@ impl Router {
             if arrival != Arrival::Repeated || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
+                    if !is_adopted {
+                        cursors.early.record(message, position);
+                    }
                 }
                 self.record(message, Subscribers::Durable);
                 let position = self.position(message, position, arrival == Arrival::Direct);
@@ -348,6 +356,12 @@ impl Router {
             }
             sleep(CATCH_UP_TIME).await;
         }
+    }
+
+    /// Returns the positions of the [resent] copies that this gateway has routed in place of `message`.
+    pub(crate) fn resent_as(&self, message: &Routed) -> Vec<Position> {
+        let runs = self.node.operator().proxy().received_runs(&message.origin.publisher);
+        self.cursors.lock().early.repetitions(message, &runs)
     }
 
     /// Resets the publisher cursors, since positions restart when the durable subscription is recreated.

@@ -333,6 +333,12 @@ impl<T: Transport> Durable<T> {
         self.parts.context.store.ledger().repeatable_for_proxy()
     }
 
+    /// Returns the runs of `publisher` from which the proxy has received messages, oldest first, each with the last
+    /// [sequence number](crate::OutboxPosition::sequence).
+    pub fn runs_received_by_proxy(&self, publisher: &NodeId) -> Vec<(u64, u64)> {
+        self.parts.context.store.ledger().runs_received_by_proxy(publisher)
+    }
+
     /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(&self, realm: &Realm) -> bool {
         self.parts.replacement.is_replacement(realm)

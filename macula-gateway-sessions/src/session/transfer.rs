@@ -320,6 +320,7 @@ impl<'a> Transfer<'a> {
                     if self.is_offer {
                         Self::complete_unsubscribed(&mut *self.state()?, &found.queue);
                     }
+                    self.complete_resent(&found.queue)?;
                     self.dropped.merge(std::mem::take(&mut found.dropped));
                     return Some(found);
                 }
@@ -359,6 +360,21 @@ impl<'a> Transfer<'a> {
         if !lacking.is_empty() {
             state.requeue(lacking, &holder.keys());
         }
+    }
+
+    /// Completes the messages whose resent copies the client has received. They would arrive behind later messages.
+    fn complete_resent(&self, fetched: &[SavedDelivery]) -> Option<()> {
+        for message in fetched.iter().map(|saved| &saved.delivery.message) {
+            // The router locks sessions, so this one must not be locked yet.
+            for position in self.sessions.router().resent_as(message) {
+                let mut state = self.state()?;
+                let backlog = state.queue.remember();
+                if backlog.lacks(message) && backlog.is_completed(&message.with_position(position)) {
+                    state.complete_message(message);
+                }
+            }
+        }
+        Some(())
     }
 
     /// Completes the offered messages for subscriptions that the client has ended (MQTT 5, section 3.10.4).

@@ -600,6 +600,13 @@ impl Ledger {
         self.synced_queues.proxy_tail()
     }
 
+    pub(crate) fn runs_received_by_proxy(&self, publisher: &NodeId) -> Vec<(u64, u64)> {
+        let key = super::node_key(publisher.as_bytes());
+        let is_proxy = |it: &&Reader| it.destination.is_local() && it.destination.definition.is_proxy();
+        let source = self.readers().map(|(_, it)| it).filter(is_proxy).find_map(|it| it.sources.get(&key));
+        source.iter().flat_map(|source| &source.runs).map(|run| (run.id, run.sequence)).collect()
+    }
+
     /// Returns whether a power cut would undo acknowledgements of a group.
     pub(crate) fn may_repeat(&self, id: ReaderId) -> bool {
         self.reader(id).is_some_and(|reader| self.synced_queues.is_behind(id, reader.progress.cursor.ordinal))

@@ -298,6 +298,11 @@ impl Proxy<'_> {
         self.node.inner.core.durable.repeatable_proxy_sequence()
     }
 
+    /// Returns the runs of `publisher` whose messages the proxy has received, oldest first, each with its last sequence number.
+    pub fn received_runs(self, publisher: &NodeId) -> Vec<(u64, u64)> {
+        self.node.inner.core.durable.runs_received_by_proxy(publisher)
+    }
+
     /// Returns whether this node collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(self) -> bool {
         self.node.inner.core.durable.is_replacement(&self.node.realm())

@@ -1,8 +1,9 @@
 //! A crash repeats a message only together with those that have followed it.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use macula::Publish;
+use macula::{Node, Publish};
 use tokio::time::{sleep, timeout};
 
 use super::deferred_writes::copy_directory;
@@ -109,4 +110,41 @@ async fn another_nodes_command_is_not_repeated_after_a_local_one() {
     sleep(MOMENT).await;
     command(&mut switch, &mut lamp, 1).await;
     assert_eq!(repeated_after_crash(&sites).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_and_sent_again() {
+    // A forgotten message that is not resent has to arrive after all.
+    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
+        let sites = Sites::new(10_000);
+        let [gateway, _replica] = sites.start().await;
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        let lamp = subscriber(&gateway, persistent("lamp")).await;
+        let send = async |sensor: &Node, numbers: Range<u32>| {
+            for number in numbers {
+                let message = Publish::new(&format!("n.{number}"), "").unwrap();
+                sensor.publish_acknowledged(message, 10 * SECOND).await.unwrap();
+            }
+        };
+        sleep(MINUTE).await;
+        sites.mesh.crash(gateway).await;
+        drop(lamp);
+        sleep(MINUTE).await;
+        send(&sensor, 0..2).await;
+        copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+        send(&sensor, 2..3).await;
+        sites.mesh.network().crash(sensor.node_id());
+        sensor.shutdown().await;
+        let sensor = sites.mesh.node(sites.builder(3)).await;
+        sensor.arrived().await;
+        send(&sensor, resent.clone()).await;
+
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        for numbers in [0..2, resent, late] {
+            expect(&mut lamp, numbers).await;
+        }
+        let further = timeout(MINUTE, lamp.bytes()).await;
+        assert!(further.is_err(), "{further:?}");
+    }
 }
