@@ -148,6 +148,7 @@ impl<T: Transport> SharedState<T> {
             self.answer_survey(realm_state, &realm, from, request, &search);
             return true;
         }
+        self.outrank_forgotten_write(&realm, realm_state, &message);
         let is_costly = message.is_costly() || bytes > SHORT_BYTES_MAX;
         let tally = {
             let mut replica = realm_state.replica.lock();

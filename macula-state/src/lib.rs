@@ -40,6 +40,7 @@ mod edit;
 mod error;
 mod expiries;
 mod follow;
+mod forgotten_writes;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 mod generation;

@@ -14,6 +14,7 @@ use super::selection::Selection;
 use super::stamp::Stamp;
 use crate::content::{Content, DeltaPayload, Kind};
 use crate::object::has_long_name;
+use crate::register::Register;
 use crate::row::Key;
 use crate::shard::{PARTS, SHARDS, Shard};
 
@@ -156,6 +157,10 @@ impl Message {
 
     /// Returns the sealed value that the message carries, if any.
     pub(crate) fn sealed_value(&self) -> Option<&Bytes> {
+        self.sealed_register()?.1.raw()
+    }
+
+    pub(crate) fn sealed_register(&self) -> Option<(&ObjectId, &Register)> {
         let (Self::Changed { id, change, .. }
         | Self::Whole { id, change, .. }
         | Self::Keep { id, change }
@@ -164,7 +169,7 @@ impl Message {
             return None;
         };
         match &change.part {
-            DeltaPayload::Register(register) if id.kind == Kind::Sealed => register.raw(),
+            DeltaPayload::Register(register) if id.kind == Kind::Sealed => Some((id, register)),
             _ => None,
         }
     }

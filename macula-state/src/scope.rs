@@ -272,7 +272,7 @@ impl<T: Transport> SharedState<T> {
 
 impl RealmState {
     /// Returns a copy of a register, which is empty if this node lacks it.
-    fn register(&self, id: &ObjectId) -> Register {
+    pub(crate) fn register(&self, id: &ObjectId) -> Register {
         let mut replica = self.replica.lock();
         replica.unpack(id);
         replica.table.register(id).cloned().unwrap_or_default()

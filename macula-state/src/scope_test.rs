@@ -86,6 +86,10 @@ impl Proofs for Host {
         value.strip_suffix(b"!").filter(|_| decode(value).0.by == self.id).map(Bytes::copy_from_slice)
     }
 
+    fn redate(&self, _: &Realm, name: &Name, value: &Bytes, at: UnixMillis) -> Option<Bytes> {
+        self.reissue(name, value, at, 0)
+    }
+
     fn is_scoped(&self, _: &Name) -> bool {
         true
     }
@@ -290,6 +294,29 @@ async fn lifetime_is_the_same_on_both_sides_whatever_the_clocks_show() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_a_restored_server_wins_over_the_one_that_it_has_dated_in_the_future() {
+    let [server, site] = Node::pair(0);
+    site.go_online().await;
+    let state = &server.running.node;
+    let written = |offset_ms| {
+        let at = UnixMillis(state.time().0.saturating_add_signed(offset_ms));
+        Written { at, by: server.host.id, number: 1, until: None }
+    };
+    for name in ["van.door", "van.lamp"] {
+        let in_backup = encode(written(HOUR_MS), "backup!");
+        state.on_sealed(server.host.id, server.realm(), &name.parse().unwrap(), in_backup);
+    }
+    server.write("van.door", "new", None).await;
+    for (name, expected) in [("van.door", "new!"), ("van.lamp", "forgotten!")] {
+        let forgotten = encode(written(2 * HOUR_MS), "forgotten!");
+        state.on_sealed(site.host.id, server.realm(), &name.parse().unwrap(), forgotten);
+        assert_eq!(server.read(name), expected);
+    }
+    sleep(SETTLED).await;
+    assert_eq!(site.register("van.door"), server.register("van.door"));
 }
 
 #[tokio::test(start_paused = true)]

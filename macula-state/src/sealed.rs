@@ -88,6 +88,11 @@ pub trait Proofs: Send + Sync + 'static {
         None
     }
 
+    /// Returns a value of this node with the time of writing `at`, and its expiry unchanged.
+    fn redate(&self, _realm: &Realm, _name: &Name, _value: &Bytes, _at: UnixMillis) -> Option<Bytes> {
+        None
+    }
+
     /// Returns whether a register belongs to a scope. Its values are then accepted even if their times are in the future.
     fn is_scoped(&self, _name: &Name) -> bool {
         false
@@ -372,6 +377,7 @@ impl<T: Transport> SharedState<T> {
             (change, write)
         };
         self.note_own_write(realm, &id, &change);
+        self.note_written(realm, name);
         self.cross_boundary();
         let export = self.sides().filter(|_| may_cross).and_then(|sides| {
             let replica = sides.mesh.replica.lock();

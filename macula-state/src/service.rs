@@ -32,6 +32,7 @@ use super::sealed::Proofs;
 use super::store::StateStore;
 use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
+use crate::forgotten_writes::WrittenRegisters;
 use crate::mesh_time::MeshTime;
 use crate::now::Now;
 use crate::scope_link::ScopeLink;
@@ -172,6 +173,7 @@ pub(super) struct Inner<T> {
     pub(super) store: Arc<StateStore>,
     pub(super) peers: Arc<dyn StatePeers>,
     clock: Arc<dyn Clock>,
+    pub(super) written: Mutex<WrittenRegisters>,
     /// Locked last.
     pub(super) time: Mutex<MeshTime>,
     pub(super) scope: OnceLock<ScopeLink>,
@@ -285,6 +287,7 @@ impl<T: Transport> SharedState<T> {
             store: Arc::new(store),
             peers,
             clock,
+            written: Mutex::default(),
             time: Mutex::default(),
             scope: OnceLock::new(),
             defers_sealed_sync: config.defers_sealed_sync,

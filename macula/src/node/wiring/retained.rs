@@ -67,6 +67,10 @@ impl Proofs for Signatures {
         self.signer.unsign(value)
     }
 
+    fn redate(&self, realm: &Realm, name: &Name, value: &Bytes, at: UnixMillis) -> Option<Bytes> {
+        self.signer.reissue(realm, name, value, at, 0)
+    }
+
     fn is_scoped(&self, name: &Name) -> bool {
         let membership = &self.peer_view.membership;
         let claims = |member: &Member| ScopeTag::of(member).is_some_and(|tag| tag.covers(name));
