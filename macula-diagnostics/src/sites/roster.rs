@@ -1,6 +1,6 @@
 //! This node's memory of the other nodes, which outlasts their membership. Performs no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use macula_membership::names::{check_name, claimed_name, configured_tags, version_of};
@@ -48,6 +48,18 @@ pub struct SiteReport {
     pub session_messages: Option<u64>,
 }
 
+impl SiteReport {
+    /// Returns the status of the monitoring node itself. The silence of its sites is their problem, until it is
+    /// [cut off](SiteStatus::CutOff).
+    #[doc(hidden)]
+    pub fn status_of_monitor(&self) -> SiteStatus {
+        match self.health {
+            SiteHealth::Degraded if self.failed_checks == [crate::health::name::MESH] => SiteStatus::Healthy,
+            health => health.into(),
+        }
+    }
+}
+
 /// The overall health of a site, without the reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -89,6 +101,16 @@ impl From<SiteHealth> for SiteStatus {
 }
 
 impl SiteStatus {
+    /// Returns the status of a site with two nodes, which is offline only if both are.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn combined(self, other: Self) -> Self {
+        match self.max(other) {
+            Self::Offline => self.min(other).max(Self::Degraded),
+            worse => worse,
+        }
+    }
+
     /// Returns the status in lower case, such as `cut_off`.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -208,6 +230,22 @@ impl ReplacementWarning {
 impl Roster {
     pub const fn entries(&self) -> &BTreeMap<NodeId, Entry> {
         &self.entries
+    }
+
+    /// Returns the live nodes other than `me`, starting with the oldest report, so that repeated surveys reach all of them.
+    pub fn live_others(&self, me: NodeId) -> Vec<NodeId> {
+        let others = self.entries.iter().filter(|(id, it)| it.presence.is_some() && **id != me);
+        let mut others: Vec<_> =
+            others.map(|(id, it)| (it.report.as_ref().map(|it| it.at_ms), *id)).collect();
+        others.sort_unstable();
+        others.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Returns the nodes whose last reports have a problem.
+    pub fn troubled(&self) -> BTreeSet<NodeId> {
+        let has_problem =
+            |entry: &Entry| entry.report.as_ref().is_some_and(|it| it.health != SiteHealth::Healthy);
+        self.entries.iter().filter(|(_, entry)| has_problem(entry)).map(|(id, _)| *id).collect_tree()
     }
 
     /// Adds a node that has a certificate.

@@ -158,3 +158,14 @@ fn a_warning_survives_a_crash_until_it_is_cleared_or_expires() {
     changes.extend(loaded.take_changes(SERVER));
     assert_eq!(Roster::decode(&content, &changes).unwrap().warnings(UnixMillis(30)).count(), 0);
 }
+
+#[test]
+fn silent_sites_do_not_degrade_their_monitor() {
+    for (checks, expected) in
+        [(&["mesh"][..], SiteStatus::Healthy), (&["mesh", "disk"], SiteStatus::Degraded)]
+    {
+        let failed_checks = checks.iter().map(ToString::to_string).collect();
+        let report = SiteReport { health: SiteHealth::Degraded, failed_checks, ..SiteReport::default() };
+        assert_eq!(report.status_of_monitor(), expected);
+    }
+}

@@ -1,10 +1,12 @@
-//! Decides when a node is offline, and when it is asked for its health. A sans-IO state machine.
+//! Decides a node's status, and when it is asked for its health. A sans-IO state machine.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use macula_proto::{Backoff, NodeId};
 use tokio::time::Instant;
+
+use super::roster::SiteStatus;
 
 /// Number of sites that must vanish together, leaving none, for a server to blame its own uplink.
 pub const CUT_OFF_SITES_MIN: usize = 3;
@@ -13,8 +15,11 @@ pub const CUT_OFF_SITES_MIN: usize = 3;
 #[doc(hidden)]
 pub const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(5));
 
-/// Delay before a node's first report of a problem is confirmed.
+/// Time for which a problem must last to change a node's status. A site that has just reconnected still reports its outage.
 const CONFIRMATION_DELAY: Duration = Duration::from_secs(10);
+
+/// Age of a problem from which its node is certain to report its end. A node evaluates its health only every 15 s.
+const REPORTED_AFTER: Duration = Duration::from_secs(30);
 
 /// Interval at which a node that is cut off checks whether it still is. A silent member can resume without an event.
 const CUT_OFF_INTERVAL: Duration = Duration::from_secs(5);
@@ -40,8 +45,12 @@ struct Watched {
     asked: Option<u64>,
     /// Whether a query is scheduled or in progress.
     has_query: bool,
-    /// Whether its last answer reported a problem.
-    has_problem: bool,
+    /// The health that its answers have confirmed, or `None` while a problem from before this node's start is in doubt.
+    health: Option<SiteStatus>,
+    /// The time since which its process has answered with a health that is worse than the confirmed one.
+    worse_since: Option<Instant>,
+    /// The time at which it is asked once more, in case it has not noticed a problem, and so does not report its end.
+    review_at: Option<Instant>,
     /// The earliest time for the next query, and the delay after another failure.
     next_query: Instant,
     retry_delay: Duration,
@@ -51,6 +60,8 @@ struct Watched {
 #[doc(hidden)]
 pub struct Schedule {
     nodes: HashMap<NodeId, Watched>,
+    /// The nodes that had a problem when this node last ran, until they are observed.
+    troubled: BTreeSet<NodeId>,
     alive: usize,
     /// The grace periods, by their start.
     absences: BTreeSet<(Instant, NodeId)>,
@@ -64,6 +75,11 @@ pub struct Schedule {
 macula_proto::opaque_debug!(Schedule);
 
 impl Schedule {
+    /// Withholds the statuses of nodes whose saved reports have a problem, until it is known whether that still exists.
+    pub fn doubt(&mut self, troubled: BTreeSet<NodeId>) {
+        self.troubled = troubled;
+    }
+
     /// Records the state of another node.
     pub fn observe(&mut self, id: NodeId, presence: Presence, now: Instant) {
         let is_alive = matches!(presence, Presence::Alive(_));
@@ -77,10 +93,13 @@ impl Schedule {
             is_online: None,
             asked: None,
             has_query: false,
-            has_problem: false,
+            health: (!self.troubled.remove(&id)).then_some(SiteStatus::Healthy),
+            worse_since: None,
+            review_at: None,
             next_query: now,
             retry_delay: BACKOFF.min,
         });
+        node.worse_since.take_if(|_| node.presence != presence);
         let was_alive = matches!(std::mem::replace(&mut node.presence, presence), Presence::Alive(_));
         self.alive = self.alive + usize::from(is_alive) - usize::from(was_alive);
         if is_alive {
@@ -139,21 +158,35 @@ impl Schedule {
             node.retry_delay = BACKOFF.min;
         } else {
             node.asked = None;
+            node.worse_since = None;
             node.next_query = now + node.retry_delay;
             node.retry_delay = BACKOFF.after(node.retry_delay);
+        }
+        if node.worse_since.is_none() {
+            node.health.get_or_insert(SiteStatus::Healthy);
         }
         self.plan_query(id);
     }
 
-    /// Records the health in an answer, before the query is [finished](Self::finish_query). A node is asked again after a new
-    /// problem, because it does not report the end of one that was too brief for it to notice, as while it reconnects.
-    pub fn note_health(&mut self, id: NodeId, has_problem: bool, now: Instant) {
+    /// Records the health in an answer, before the query is [finished](Self::finish_query). An improvement counts at once, and a
+    /// problem when a later answer has confirmed it.
+    pub fn note_health(&mut self, id: NodeId, health: SiteStatus, now: Instant) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        if !std::mem::replace(&mut node.has_problem, has_problem)
-            && has_problem
+        let is_worse = health > node.health.unwrap_or(SiteStatus::Healthy);
+        node.worse_since = is_worse.then(|| node.worse_since.unwrap_or(now));
+        if let Some(since) = node.worse_since {
+            node.review_at = Some(since + REPORTED_AFTER);
+        }
+        node.worse_since.take_if(|since| now >= *since + CONFIRMATION_DELAY);
+        if node.worse_since.is_none() {
+            node.health = Some(health);
+        }
+        node.review_at.take_if(|at| *at <= now || health == SiteStatus::Healthy);
+        let due = node.worse_since.map(|since| since + CONFIRMATION_DELAY).or(node.review_at);
+        if let Some(due) = due
             && node.asked.take().is_some()
         {
-            node.next_query = now + CONFIRMATION_DELAY;
+            node.next_query = due;
         }
     }
 
@@ -175,6 +208,7 @@ impl Schedule {
             if let Some(node) = self.absences.pop_first().and_then(|(_, id)| self.nodes.get_mut(&id)) {
                 node.absent_since = None;
                 node.is_online = Some(false);
+                node.health.get_or_insert(SiteStatus::Healthy);
             }
         }
     }
@@ -188,8 +222,10 @@ impl Schedule {
         }
     }
 
-    pub fn is_online(&self, id: &NodeId) -> Option<bool> {
-        self.nodes.get(id)?.is_online
+    /// Returns the status of another node, or `None` if that is not known yet.
+    pub fn status(&self, id: &NodeId) -> Option<SiteStatus> {
+        let node = self.nodes.get(id)?;
+        if node.is_online? { node.health } else { Some(SiteStatus::Offline) }
     }
 
     pub const fn is_cut_off(&self) -> bool {
@@ -220,9 +256,12 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
+    use SiteStatus::{Degraded, Healthy};
+
     use super::*;
 
     const GRACE: Duration = Duration::from_mins(2);
+    const SITE: NodeId = NodeId::from_bytes([1; 32]);
 
     /// Replays the number of live nodes out of four in each minute. Returns the numbers of offline ones at the end of
     /// each, or `!` while the monitor is cut off.
@@ -236,7 +275,7 @@ mod tests {
             }
             now += Duration::from_mins(1);
             schedule.expire(now, GRACE, &|_| false);
-            let offline = ids.iter().filter(|id| schedule.is_online(id) == Some(false)).count();
+            let offline = ids.iter().filter(|id| schedule.status(id) == Some(SiteStatus::Offline)).count();
             if schedule.is_cut_off() { "!".into() } else { offline.to_string() }
         };
         alive.iter().map(step).collect()
@@ -252,19 +291,60 @@ mod tests {
         assert_eq!(replay(&[4, 0, 0, 0, 1, 3, 3]), "00!!011");
     }
 
+    /// Answers each query with the next of `answers`. Returns the second of each query, and the status after it.
+    fn answer(mut schedule: Schedule, answers: &[SiteStatus]) -> Vec<(u64, Option<SiteStatus>)> {
+        let start = Instant::now();
+        schedule.observe(SITE, Presence::Alive(1), start);
+        let mut statuses = Vec::new();
+        for health in answers {
+            let now = schedule.deadline(GRACE).expect("a query is due");
+            assert_eq!(schedule.next_query(now), Some(SITE));
+            schedule.note_health(SITE, *health, now);
+            schedule.finish_query(SITE, true, now);
+            statuses.push(((now - start).as_secs(), schedule.status(&SITE)));
+        }
+        assert_eq!(schedule.deadline(GRACE), None);
+        statuses
+    }
+
     #[test]
-    fn a_new_problem_is_confirmed_once() {
-        let id = NodeId::from_bytes([1; 32]);
+    fn a_brief_problem_causes_no_alert() {
+        let statuses = answer(Schedule::default(), &[Degraded, Healthy]);
+        assert_eq!(statuses, [(0, Some(Healthy)), (10, Some(Healthy))]);
+    }
+
+    #[test]
+    fn a_confirmed_problem_is_reviewed_once() {
+        for last in [Healthy, Degraded] {
+            let statuses = answer(Schedule::default(), &[Degraded, Degraded, last]);
+            assert_eq!(statuses, [(0, Some(Healthy)), (10, Some(Degraded)), (30, Some(last))]);
+        }
+    }
+
+    #[test]
+    fn a_restarted_server_neither_ends_nor_repeats_an_alert_without_asking() {
+        let restarted = || {
+            let mut schedule = Schedule::default();
+            schedule.doubt([SITE].into());
+            schedule
+        };
+        assert_eq!(answer(restarted(), &[Healthy]), [(0, Some(Healthy))]);
+        assert_eq!(answer(restarted(), &[Degraded; 3])[..2], [(0, None), (10, Some(Degraded))]);
+    }
+
+    #[test]
+    fn the_answers_around_an_outage_do_not_confirm_each_other() {
         let mut schedule = Schedule::default();
         let mut now = Instant::now();
-        schedule.observe(id, Presence::Alive(1), now);
-        for next in [Some(now + CONFIRMATION_DELAY), None] {
-            assert_eq!(schedule.next_query(now), Some(id));
-            schedule.note_health(id, true, now);
-            schedule.finish_query(id, true, now);
-            assert_eq!(schedule.deadline(GRACE), next);
-            now += CONFIRMATION_DELAY;
+        for _ in 0..2 {
+            schedule.observe(SITE, Presence::Alive(1), now);
+            assert_eq!(schedule.next_query(now), Some(SITE));
+            schedule.note_health(SITE, Degraded, now);
+            schedule.finish_query(SITE, true, now);
+            schedule.observe(SITE, Presence::Suspect, now);
+            now += 2 * CONFIRMATION_DELAY;
         }
+        assert_eq!(schedule.status(&SITE), Some(Healthy));
     }
 
     #[test]

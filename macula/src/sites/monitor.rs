@@ -12,7 +12,7 @@ use macula_proto::NodeId;
 use macula_proto::erase::boxed;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{SiteHealth, SiteQueryError, SiteState, SiteStatus, query, reporting};
+use super::{SiteQueryError, SiteState, SiteStatus, query, reporting};
 use crate::node::wiring::sites::Monitor;
 use crate::node::wiring::tags;
 use crate::{Node, Operator, WeakNode};
@@ -29,26 +29,21 @@ impl Operator<'_> {
         if !self.config().fleet.monitor {
             return statuses;
         }
-        let own_health = query::own_report(self.node).health;
+        let own_status = query::own_report(self.node).status_of_monitor();
         let now = self.node.inner.sites.now();
         let monitor = self.node.inner.sites.monitor.lock();
         let roster = self.node.inner.sites.roster();
         for (name, id) in &monitor.by_name {
             let Some(entry) = roster.entries().get(id) else { continue };
-            let status = match monitor.schedule.is_online(id) {
-                Some(true) => {
-                    let reported =
-                        SiteStatus::from(entry.report.as_ref().map(|it| it.health).unwrap_or_default());
-                    let has_clone = !entry.succession.active_clones(now).is_empty();
-                    if has_clone { reported.max(SiteStatus::Degraded) } else { reported }
-                }
-                Some(false) => SiteStatus::Offline,
+            let status = match monitor.schedule.status(id) {
+                Some(status) if entry.succession.active_clones(now).is_empty() => status,
+                Some(status) => status.max(SiteStatus::Degraded),
                 None if *id != self.node.node_id() => continue,
                 None if monitor.schedule.is_cut_off() => SiteStatus::CutOff,
-                None => SiteStatus::from(own_health),
+                None => own_status,
             };
             match statuses.last_mut().filter(|(last, _)| last == name) {
-                Some((_, other)) => *other = combined(*other, status),
+                Some((_, other)) => *other = other.combined(status),
                 None => statuses.push((name.clone(), status)),
             }
         }
@@ -72,6 +67,8 @@ async fn follow_members(weak: WeakNode) {
     let mut events = node.inner.core.membership.subscribe();
     let mut certificates = node.inner.trust_store.subscribe();
     drop(node);
+    let troubled = keeper.roster().troubled();
+    keeper.monitor.lock().schedule.doubt(troubled);
     let mut reload_at = Some(Instant::now());
     let mut changed: Option<Member> = None;
     while let Some(node) = weak.upgrade() {
@@ -172,7 +169,7 @@ async fn ask(node: Node, id: NodeId) {
     let health = keeper.roster().entries().get(&id).and_then(|entry| Some(entry.report.as_ref()?.health));
     let schedule = &mut keeper.monitor.lock().schedule;
     if let Some(health) = health.filter(|_| outcome.is_ok()) {
-        schedule.note_health(id, health != SiteHealth::Healthy, Instant::now());
+        schedule.note_health(id, health.into(), Instant::now());
     }
     schedule.finish_query(id, has_answered, Instant::now());
     keeper.monitor_changed.notify_one();
@@ -216,12 +213,4 @@ async fn follow_reports(weak: WeakNode) {
 
 fn name_of(node: &Node, id: NodeId, claimed: Option<&str>) -> String {
     node.inner.core.naming.label_with(&id, claimed).map_or_else(|| id.short(), |label| label.to_string())
-}
-
-/// Returns the status of a site with two nodes, which is offline only if both are.
-fn combined(one: SiteStatus, other: SiteStatus) -> SiteStatus {
-    match one.max(other) {
-        SiteStatus::Offline => one.min(other).max(SiteStatus::Degraded),
-        worse => worse,
-    }
 }

@@ -55,7 +55,7 @@ pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
         let roster = node.inner.sites.updated();
         let absent = absent_sites(node, &roster);
         let nameless = absent.iter().copied().filter(|id| roster.entries()[id].sighting.name.is_none());
-        (live_sites(node, &roster), absent.clone(), nameless.collect::<Vec<_>>())
+        (roster.live_others(node.node_id()), absent.clone(), nameless.collect::<Vec<_>>())
     };
     let key_holders = node.inner.trust_store.key_holders();
     let mut errors = BTreeMap::new();
@@ -81,14 +81,6 @@ pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
     let _ = timeout(SURVEY_TIMEOUT, collect).await;
     node.inner.sites.changed.notify_one();
     errors
-}
-
-/// Returns the other live sites, starting with the oldest report, so that repeated surveys reach all of them.
-fn live_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
-    let others = roster.entries().iter().filter(|(id, it)| it.presence.is_some() && **id != node.node_id());
-    let mut others: Vec<_> = others.map(|(id, it)| (it.report.as_ref().map(|it| it.at_ms), *id)).collect();
-    others.sort_unstable();
-    others.into_iter().map(|(_, id)| id).collect()
 }
 
 /// Returns the absent sites, starting with those about which this node knows least.

@@ -60,7 +60,12 @@ impl Node {
         all: &[Backlog],
         members: &BTreeMap<NodeId, String>,
     ) -> Option<NodeId> {
-        if !is_orphaned(old) {
+        // A fleet hands over the sessions of a marked board by itself, and admits no other board under a name in use.
+        let is_handed_over = || {
+            let mut marked = self.operator().mesh().replaced_boards().into_iter();
+            self.operator().config().bootstrap.enrol_in_background || marked.any(|(id, _)| id == old.owner)
+        };
+        if !is_orphaned(old) || (old.name == GATEWAY_SUBSCRIPTION && is_handed_over()) {
             return None;
         }
         let holds_key = |id: &NodeId| self.inner.trust_store.is_key_holder(id);

@@ -127,6 +127,27 @@ fn lost(gateway: &TestGateway) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_backlog_of_an_unmarked_board_is_reported_as_stranded() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = settled(board(&world, &lan, "van").ticket(&ticket(&server, &lan).await)).await;
+    drop(subscriber(&old, persistent("valve"), "valve/set").await);
+    sleep(10 * SECOND).await;
+    let id = old.node().node_id();
+    stop(old, &lan).await;
+    send_commands(&server, 0..2).await;
+    let new = board(&world, &lan, "new").name("van").ticket(&ticket(&server, &lan).await);
+    let _new = settled(new).await;
+    let is_stranded = async || {
+        let checks = server.node().operator().health_report().await.checks;
+        checks.iter().any(|check| check.message.contains("is stranded"))
+    };
+    assert!(is_stranded().await);
+    mark(&server, id).await;
+    assert!(!is_stranded().await);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_marked_board_hands_over_its_sessions_when_it_stops() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
