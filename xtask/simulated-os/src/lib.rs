@@ -6,6 +6,7 @@
 //! | Timers | tokio's paused clock |
 //! | The wall clock | A fixed date, which advances with that clock |
 //! | Blocking tasks | They run in order, while all other tasks are waiting |
+//! | The host's addresses | `bind` accepts any |
 //! | Disks | Real files, whose unsynced writes and space a [`Disk`] tracks |
 //!
 //! A node that runs on a [`Machine`] also has a wall clock of its own, and a simulated [`std::time::Instant`]. Memory addresses

@@ -127,6 +127,16 @@ unsafe extern "C" fn statvfs64(path: *const c_char, status: *mut libc::statvfs64
     result
 }
 
+#[unsafe(no_mangle)]
+unsafe extern "C" fn bind(fd: c_int, address: *const libc::sockaddr, length: libc::socklen_t) -> c_int {
+    // SAFETY: the arguments are the caller's.
+    let result = unsafe { syscall(libc::SYS_bind, fd, address, length) } as c_int;
+    // A node's health check binds a socket to learn whether its machine still has the address on the in-memory network.
+    let is_foreign =
+        result != 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::EADDRNOTAVAIL);
+    if is_foreign && environment::unix_time().is_some() { 0 } else { result }
+}
+
 fn uptime() -> Duration {
     let mut time = timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is writable.

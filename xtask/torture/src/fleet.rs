@@ -2,11 +2,13 @@
 //!
 //! ```text
 //!   plan ──► faults ──► world ──► host, host, host ◀── device
-//!                       revision ──► check ◀──┘ ◀── traffic ◀─┘
+//!                       revision ──► check ◀──┤ ◀── traffic ◀─┘
+//!                       alerts ◀── watch ◀────┘
 //! ```
 //!
 //! Each host runs a node with its gateway and its admin API. With `--sites`, [`scale`] measures a large fleet instead.
 
+mod alerts;
 mod check;
 mod device;
 mod faults;
@@ -17,6 +19,7 @@ mod replacement;
 mod revision;
 mod scale;
 mod traffic;
+mod watch;
 mod world;
 
 use std::rc::Rc;
@@ -107,6 +110,7 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
         world.boards.borrow_mut().push(board);
     }
     spawn_local(check::observe(world.clone()));
+    spawn_local(watch::observe(world.clone()));
     let mut senders = JoinSet::new();
     for site in 0..plan.first_starts.len() {
         senders.spawn_local(device::meter(world.clone(), site));
@@ -125,5 +129,6 @@ async fn run_scenario(world: &Rc<World>, plan: &Plan) {
     check::sign_ins(world).await;
     check::last_commands(world).await;
     check::deliveries(world, 0).await;
+    watch::end_of_alerts(world).await;
     check::data_directories(world);
 }

@@ -114,6 +114,21 @@ fn a_site_that_is_wrongly_reported_as_current_is_detected() {
 }
 
 #[test]
+fn restarts_and_changes_cause_no_alert() {
+    let faults = "--faults=server-restart,power-cut,change";
+    let run = torture(&["fleet", "--seeds=1..2", "--seconds=40", faults, "--no-shrink"]);
+    assert!(run.status.success() && !printed(&run).contains("alerts that say"), "{}", printed(&run));
+}
+
+#[test]
+fn missed_and_false_alerts_are_detected() {
+    for (bug, finding) in [("mute-sites", "the problem FullDisk"), ("rush-alerts", "has no such problem")] {
+        let run = torture(&["fleet", "--seeds=1..3", "--seconds=10", "--plant", bug]);
+        assert!(run.status.success() && printed(&run).contains(finding), "{}", printed(&run));
+    }
+}
+
+#[test]
 fn sites_talk_only_to_their_server_even_when_it_restarts() {
     let run = torture(&["fleet", "--sites=4"]);
     assert!(run.status.success() && !printed(&run).contains("panicked"), "{}", printed(&run));

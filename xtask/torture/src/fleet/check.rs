@@ -10,7 +10,7 @@
 //! | `stages` | A harmful change reaches only one stage of the sites that had settings, and none of them twice |
 //! | `progress` | After the faults, all sites become current and all replaced boards are retired |
 //!
-//! [`super::traffic`] has those of readings and commands.
+//! [`super::traffic`] has those of readings and commands, and [`super::alerts`] those of the sites' statuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

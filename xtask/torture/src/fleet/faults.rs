@@ -12,19 +12,24 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::alerts::{NOTICE_TIME, OFFLINE_AFTER};
 use super::check;
 use super::host::{Host, Impairment};
 use super::identity;
 use super::plan::{FleetFault, PlannedFault, PlantedBug};
 use super::replacement;
 use super::revision::Revision;
-use super::world::World;
+use super::world::{POLL_INTERVAL, World};
+use crate::sessions::history::now;
 
 /// Time in which a site tries a harmful setting, rolls it back, and could get it again.
 const ROLLBACK_PERIOD: Duration = Duration::from_secs(220);
 
 /// Maximum number of syncs that a power cut lets pass, so that it can hit any step of an enrolment or a change.
 const SYNCS_MAX: u32 = 12;
+
+/// Space that is left on a full card. It is less than `health` accepts, and enough for the traffic and the settings.
+const FREE_BYTES: u64 = 768 * 1024;
 
 struct Injection {
     world: Rc<World>,
@@ -62,11 +67,15 @@ impl Injection {
         let server = self.world.server.clone();
         match kind {
             FleetFault::Cut => self.disturb(&board).impair(Impairment::Cut, 3 * length).await,
+            FleetFault::Absence => {
+                self.disturb(&board).impair(Impairment::Cut, OFFLINE_AFTER + NOTICE_TIME + length).await;
+            }
             FleetFault::Lossy => self.disturb(&board).impair(Impairment::Lossy, length).await,
             FleetFault::PowerCut => self.cut_power(&board).await?,
             FleetFault::ServerPowerCut => self.cut_power(&server).await?,
             FleetFault::ServerRestart => self.restart_server().await?,
-            FleetFault::NameClash
+            FleetFault::FullDisk
+            | FleetFault::NameClash
             | FleetFault::Replace
             | FleetFault::Swap
             | FleetFault::SwapUnmarked
@@ -126,6 +135,22 @@ impl Injection {
         Some(())
     }
 
+    async fn fill_disk(&self, board: &Host) -> Option<()> {
+        replacement::until_working(&self.world, board).await?;
+        board.has_full_disk.set(true);
+        // The node's files also shrink, which would make room.
+        let end = now() + 2 * NOTICE_TIME + self.fault.length;
+        while now() < end {
+            board.set_free_space(Some(FREE_BYTES));
+            sleep(POLL_INTERVAL).await;
+        }
+        board.has_full_disk.set(false);
+        if !self.world.has_bug(PlantedBug::KeepAlerts) {
+            board.set_free_space(None);
+        }
+        Some(())
+    }
+
     async fn clash(&self, holder: &Host) {
         if self.world.has_bug(PlantedBug::GiveNameAway) {
             replacement::mark(&self.world, holder).await;
@@ -152,6 +177,7 @@ impl Injection {
             }
             FleetFault::Clone => identity::clone(world, board, false, length).await?,
             FleetFault::CloneWhileOff => identity::clone(world, board, true, length).await?,
+            FleetFault::FullDisk => self.fill_disk(board).await?,
             _ => self.clash(board).await,
         }
         Some(())

@@ -41,6 +41,10 @@ pub(super) struct Host {
     pub(super) subscribers: RefCell<BTreeSet<Receiver>>,
     /// Whether the server's reports about this board may describe a clone that it has admitted.
     pub(super) is_impersonated: Cell<bool>,
+    /// Whether a copy of this board's card is about to run, or running.
+    pub(super) has_clone: Cell<bool>,
+    /// Whether a fault is keeping the card full.
+    pub(super) has_full_disk: Cell<bool>,
     /// Counts the memory of the processes that start from now on.
     pub(super) heap: Cell<Option<HeapAccount>>,
     listen: &'static str,
@@ -52,6 +56,7 @@ pub(super) struct Host {
     off_since: Cell<Duration>,
     off_until: Cell<Duration>,
     impairments: RefCell<Vec<Impairment>>,
+    capacity_bytes: Cell<Option<u64>>,
     /// The disk writes of the processes that have ended.
     written_bytes: Cell<u64>,
     process: RefCell<Option<Process>>,
@@ -194,6 +199,17 @@ impl Host {
         self.update_router();
     }
 
+    pub(super) fn impairment(&self) -> Option<Impairment> {
+        self.impairments.borrow().iter().copied().max()
+    }
+
+    /// Limits the card to its files and `free_bytes` more, or lifts the limit.
+    pub(super) fn set_free_space(&self, free_bytes: Option<u64>) {
+        let used_bytes = Disk::mount(&self.data_dir()).expect("the directory should be created").used_bytes();
+        self.capacity_bytes.set(free_bytes.map(|free_bytes| used_bytes + free_bytes));
+        self.process().iter().for_each(|process| process.disk.set_capacity(self.capacity_bytes.get()));
+    }
+
     /// Returns the directory that the node is using, or will use at its next start.
     pub(super) fn data_dir(&self) -> PathBuf {
         self.directory.join(self.incarnation.get().to_string())
@@ -230,6 +246,7 @@ impl Host {
             exited: CancellationToken::new(),
             services: Arc::default(),
         };
+        process.disk.set_capacity(self.capacity_bytes.get());
         self.process.replace(Some(process.clone()));
         self.update_router();
         let main = process.runtime.spawn(Box::pin(process.clone().main(self.builder())));
@@ -259,7 +276,7 @@ impl Host {
     }
 
     fn update_router(&self) {
-        let blocks: fn(IpAddr) -> bool = match self.impairments.borrow().iter().max() {
+        let blocks: fn(IpAddr) -> bool = match self.impairment() {
             Some(Impairment::Cut) => |_| true,
             Some(Impairment::Lossy) => |_| rand::random_bool(LOSS),
             None => |_| false,

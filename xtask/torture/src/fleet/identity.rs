@@ -57,6 +57,7 @@ pub(super) async fn clone(
         clone.destroy();
         return None;
     }
+    original.has_clone.set(true);
     if stops_original {
         clone.keep_off(ORIGINAL_DOWNTIME / 2);
         world.disturbed.borrow_mut().push(original.name.clone());
@@ -106,6 +107,7 @@ pub(super) async fn clone(
         () = deciding => {}
     }
     clone.destroy();
+    original.has_clone.set(false);
     original.is_impersonated.set(false);
     record_end(
         world,

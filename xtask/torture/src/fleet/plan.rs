@@ -20,6 +20,10 @@ const INTERRUPTION_WINDOW: Duration = Duration::from_secs(2);
 pub(super) enum FleetFault {
     /// A site's uplink is down
     Cut,
+    /// The same, for long enough to require an alert
+    Absence,
+    /// A board's card is nearly full, for long enough to require an alert
+    FullDisk,
     /// An uplink loses a fifth of its packets
     Lossy,
     /// A board loses its unsynced writes
@@ -69,6 +73,14 @@ pub(super) enum PlantedBug {
     MisrouteCommands,
     /// A clone that counts as refused delivers its readings
     AdmitClones,
+    /// The sites do not report changes of their health
+    MuteSites,
+    /// The server waits an hour before it reports a site as offline
+    DelayAlerts,
+    /// The server reports a site as offline after a second
+    RushAlerts,
+    /// A card stays full when its fault has ended
+    KeepAlerts,
 }
 
 #[derive(Clone, Copy)]
@@ -132,6 +144,9 @@ impl PlantedBug {
             Self::HideLosses => &[FleetFault::SwapUnmarked],
             Self::MisrouteCommands => &[FleetFault::Lossy],
             Self::ForgetFile => &[FleetFault::ServerRestart],
+            Self::MuteSites | Self::KeepAlerts => &[FleetFault::FullDisk],
+            Self::DelayAlerts => &[FleetFault::Absence],
+            Self::RushAlerts => &[FleetFault::PowerCut],
         }
     }
 }

@@ -16,6 +16,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::alerts::OFFLINE_AFTER;
 use super::host::Host;
 use super::plan::PlantedBug;
 use super::revision::{Revision, site_name};
@@ -82,6 +83,8 @@ pub(super) struct World {
     pub(super) ending_boards: Cell<usize>,
     /// Whether the meters and controllers have to stop, and the valves to stay awake.
     pub(super) is_quiet: Cell<bool>,
+    /// Whether a status in the alert topics has yet to follow its node's condition.
+    pub(super) has_pending_alert: Cell<bool>,
     pub(super) report: RefCell<Report>,
     /// Cancelled at the first violation.
     pub(super) failed: CancellationToken,
@@ -101,7 +104,13 @@ impl World {
         let internet = MemoryUdp::default();
         // A power cut needs a router at which to block the server's packets.
         let network = if options.has_faults { internet.site(open_router()) } else { internet.clone() };
-        let settings = SERVER_SETTINGS.map(|(key, value)| (key, value.to_owned())).into();
+        let mut settings = Vec::from(SERVER_SETTINGS.map(|(key, value)| (key, value.to_owned())));
+        let offline_after = match options.bug {
+            Some(PlantedBug::DelayAlerts) => Duration::from_hours(1),
+            Some(PlantedBug::RushAlerts) => Duration::from_secs(1),
+            _ => OFFLINE_AFTER,
+        };
+        settings.push(("fleet.offline_after", format!("{}s", offline_after.as_secs())));
         let server =
             Host::new("server".into(), network, SERVER_ADDR, options.directory.join("server"), settings);
         Rc::new(Self {
@@ -113,6 +122,7 @@ impl World {
             renaming: RefCell::default(),
             ending_boards: Cell::new(0),
             is_quiet: Cell::new(false),
+            has_pending_alert: Cell::new(false),
             names: RefCell::new((0..options.sites).map(|site| vec![site_name(site)]).collect()),
             report: RefCell::default(),
             failed: CancellationToken::new(),
@@ -152,6 +162,7 @@ impl World {
         let router = Router::home([198, 51, 100 + (number / 250) as u8, 1 + (number % 250) as u8].into());
         let mut settings = Vec::from(IMAGE_SETTINGS.map(|(key, value)| (key, value.to_owned())));
         settings.push(("bootstrap.ticket", self.ticket.borrow().clone()));
+        settings.retain(|(key, _)| *key != "fleet.report" || !self.has_bug(PlantedBug::MuteSites));
         let directory = self.options.directory.join(number.to_string());
         let mut board =
             Host::new(self.name_of(site), self.internet.site(router), BOARD_ADDR, directory, settings);
