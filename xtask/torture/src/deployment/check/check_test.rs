@@ -159,6 +159,28 @@ fn a_corrected_clock_does_not_excuse_a_wrong_time() {
 }
 
 #[test]
+fn only_a_server_that_distrusts_its_clock_excuses_the_wrong_time_of_a_site() {
+    let mut history = history(Role::Archive, SERVER, Topic::Reading);
+    history.clients[CONSUMER].deliveries[0].time = Some(StatedTime { seconds: 500.0, is_uncertain: false });
+    for (server_error, wrong, has_clock, expected) in [
+        (-900.0, 55..120, true, &[][..]),
+        (-900.0, 55..120, false, &[Time]),
+        (-900.0, 55..80, true, &[Time]),
+        (-900.0, 65..120, true, &[Time]),
+        (900.0, 55..120, true, &[Time]),
+    ] {
+        history.clock_errors = vec![(SERVER, server_error), (SHOP, 400.0)];
+        history.places[SHOP].has_clock = has_clock;
+        let faults = [
+            (SERVER, Condition::Stopped, 50..60),
+            (SERVER, Condition::WrongClock, wrong),
+            (SHOP, Condition::WrongClock, 50..120),
+        ];
+        assert_eq!(violations(&mut history, &faults), expected);
+    }
+}
+
+#[test]
 fn a_message_expires_neither_early_nor_late() {
     let mut history = history(Role::Backend, SERVER, Topic::Alert);
     let clock = [(SHOP, Condition::WrongClock, 50..150)];

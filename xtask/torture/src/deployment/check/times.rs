@@ -16,6 +16,9 @@ const TOLERANCE: Duration = Duration::from_secs(3);
 /// Time in which a node notices that its clock was set.
 const NOTICE_TIME: Duration = Duration::from_secs(5);
 
+/// Number of seconds by which a clock may go back across a restart and still be trusted.
+const SETBACK_MAX_SECS: f64 = 60.0;
+
 pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
     // A delivery that has begun is completed even after the expiry.
     let mut begun = BTreeSet::new();
@@ -75,6 +78,9 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     let is_servers_time = history.clock_errors.iter().any(|(host, error)| {
         (history.places[*host].site == CLOUD || is_server_in_doubt) && is_off_by(*error)
     });
+    let is_sites_time = history.places[origin].has_clock
+        && was_wrong(origin)
+        && history.clock_errors.iter().any(|(host, error)| *host == origin && is_off_by(*error));
     match (time.is_uncertain, is_off_by(0.0)) {
         (false, true) => {}
         (true, _) if may_be_uncertain => {
@@ -83,8 +89,20 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
         (false, false) if was_server_wrong && is_servers_time => {
             findings.excuse("a server's wrong clock (docs/reference/history.md#wrong-clocks)");
         }
+        (false, false) if is_sites_time && has_server_fallen_back(history, message.sent[0]..arrived) => {
+            findings
+                .excuse("a trusted clock that no server disputed (docs/reference/history.md#wrong-clocks)");
+        }
         _ => findings.blame(Violation::Time, client, &format!("got {time:.1?} for"), delivery.message),
     }
+}
+
+/// Returns whether the server distrusts its clock during `period`, because that has gone back while the server was off.
+fn has_server_fallen_back(history: &History, period: Range<Duration>) -> bool {
+    let was_behind =
+        history.clock_errors.iter().any(|(host, error)| *host == SERVER && *error < -SETBACK_MAX_SECS);
+    let mut wrong = history.during(SERVER, period).filter(|it| it.condition == Condition::WrongClock);
+    was_behind && wrong.any(|it| history.had(SERVER, it.period.start..it.period.start, Condition::is_down))
 }
 
 /// Returns the periods from each restart of the server across which its clock may have gone back, until a peer with a
