@@ -14,7 +14,6 @@ mod passwords;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -25,6 +24,7 @@ use toml_parser::Source;
 use toml_parser::lexer::TokenKind;
 
 use self::passwords::{HashedUser, JointHashes};
+pub use self::passwords::{PasswordHasher, UserEntry, is_hash};
 use crate::schema::key::raw;
 pub use crate::source::versioned::portable_line;
 use crate::source::{explain_toml_error, line_of, read_text};
@@ -61,9 +61,6 @@ const LISTENER_KEYS: [&str; 6] = [
     "gateway.mqtt_ws",
 ];
 
-/// The beginnings of the hashes that `mosquitto_passwd` writes.
-const HASH_PREFIXES: [&str; 3] = ["$6$", "$7$", "$argon2id$"];
-
 /// A valid fleet file. It has no `Debug`, because it may contain passwords.
 #[derive(Clone, Default)]
 pub struct FleetFile {
@@ -88,22 +85,6 @@ pub struct SiteValues {
 
 macula_proto::opaque_debug!(SiteValues);
 
-/// The passwords of a user in one section.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct UserEntry {
-    /// The section, such as `site.van`.
-    pub section: String,
-    /// The user's name.
-    pub name: String,
-    /// Up to two passwords or [hashes](is_hash). An empty list removes the user of a wider section.
-    pub passwords: Vec<String>,
-    /// The position of the value in the file.
-    pub span: Range<usize>,
-}
-
-macula_proto::opaque_debug!(UserEntry);
-
 #[derive(Clone, Default)]
 struct Section {
     /// The names of its sites. A final `*` matches any ending.
@@ -114,9 +95,6 @@ struct Section {
     settings: Vec<(Entry, Raw)>,
     users: Vec<UserEntry>,
 }
-
-/// Returns the hashes of a user's passwords, given the hashes that the user has so far, or the reason why the user is invalid.
-pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<String>, String>;
 
 /// Returns whether `key` is reserved for the site, so that a fleet file may not set it.
 pub fn is_site_only(key: &str) -> bool {
@@ -131,11 +109,6 @@ pub fn is_for_enrolment(key: &str) -> bool {
 /// Returns whether `key` opens listeners of the gateway.
 pub fn is_listener(key: &str) -> bool {
     LISTENER_KEYS.contains(&key)
-}
-
-/// Returns whether a password is given as its hash.
-pub fn is_hash(password: &str) -> bool {
-    HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
 }
 
 /// Describes a part of a password that is easy to overlook, and that a device's password probably lacks.

@@ -8,8 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::ops::Range;
 
-use super::{PasswordHasher, UserEntry, is_hash};
+/// The beginnings of the hashes that `mosquitto_passwd` writes.
+const HASH_PREFIXES: [&str; 3] = ["$6$", "$7$", "$argon2id$"];
 
 /// The start of a comment that continues with a [path](Hashing::resolve) and its joint hash.
 const COMMENT_PREFIX: &str = "# joint hash ";
@@ -24,6 +26,25 @@ const LEAF_USERS_MAX: usize = 16;
 
 /// Maximum length of a path, which bounds the recursion.
 const PATH_LENGTH_MAX: usize = 32;
+
+/// The passwords of a user in one section.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct UserEntry {
+    /// The section, such as `site.van`.
+    pub section: String,
+    /// The user's name.
+    pub name: String,
+    /// Up to two passwords or [hashes](is_hash). An empty list removes the user of a wider section.
+    pub passwords: Vec<String>,
+    /// The position of the value in the file.
+    pub span: Range<usize>,
+}
+
+macula_proto::opaque_debug!(UserEntry);
+
+/// Returns the hashes of a user's passwords, given the hashes that the user has so far, or the reason why the user is invalid.
+pub type PasswordHasher<'a> = &'a dyn Fn(&UserEntry, &[String]) -> Result<Vec<String>, String>;
 
 /// Joint hashes by their paths in the tree.
 #[derive(Clone, Default)]
@@ -47,6 +68,11 @@ struct Hashing<'a> {
     hash: PasswordHasher<'a>,
     known: &'a JointHashes,
     found: JointHashes,
+}
+
+/// Returns whether a password is given as its hash.
+pub fn is_hash(password: &str) -> bool {
+    HASH_PREFIXES.iter().any(|prefix| password.starts_with(prefix))
 }
 
 /// Gives each user the hashes of its passwords, and returns the joint hashes for the next time.
