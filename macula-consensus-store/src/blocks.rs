@@ -18,8 +18,8 @@ mod row;
 use redb::TableDefinition;
 
 pub(crate) use self::pack::{Packer, Progress};
-pub(crate) use self::read::BlockCache;
 pub use self::read::{Block, PackedLog};
+pub(crate) use self::read::{BlockCache, Portion};
 
 /// Group, log, site, the end of the block, and the row's number among those of the site in that block.
 type RowKey = (u128, u128, &'static str, u64, u32);

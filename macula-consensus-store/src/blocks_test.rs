@@ -45,7 +45,7 @@ impl<'a> Subject<'a> {
     }
 
     fn write(&self, writes: Vec<Write>) {
-        let (sender, receiver) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let done = Box::new(move |result| sender.send(result).unwrap());
         self.store.write(Batch { group: GROUP, writes, urgent: true, done: Some(done) }).unwrap();
         receiver.recv().unwrap().unwrap();

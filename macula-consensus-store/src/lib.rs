@@ -31,6 +31,8 @@ mod memtable;
 mod metrics;
 mod opened;
 mod options;
+#[doc(hidden)]
+pub mod position;
 mod queue;
 mod record;
 mod redb;
@@ -43,6 +45,8 @@ pub mod shares;
 mod staleness;
 mod stamp;
 mod tables;
+#[doc(hidden)]
+pub mod time_index;
 mod upkeep;
 mod usage;
 mod writer;
@@ -131,7 +135,7 @@ pub enum Write {
 
 impl Write {
     const fn changes_rules(&self) -> bool {
-        matches!(self, Self::LogPut { log, .. } if shares::is_rules_log(*log))
+        matches!(self, Self::LogPut { log, .. } if memtable::is_rules_log(*log))
     }
 
     fn bytes(&self) -> usize {
@@ -490,6 +494,14 @@ mod power_tests;
 #[cfg(test)]
 #[path = "stamp_test.rs"]
 mod stamp_tests;
+
+/// Maps a missing table to `None`. New stores and those of earlier versions lack some tables.
+pub(crate) fn found<T>(table: Result<T, ::redb::TableError>) -> Result<Option<T>, StoreError> {
+    match table {
+        Err(::redb::TableError::TableDoesNotExist(_)) => Ok(None),
+        table => table.map(Some).map_err(failure),
+    }
+}
 
 pub(crate) fn failure(cause: impl fmt::Display) -> StoreError {
     StoreError::Failed(cause.to_string().into())

@@ -10,7 +10,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::record::Changes;
-use crate::shares::is_rules_log;
+use crate::shares::described_log;
 use crate::{GroupId, Slot, StoreError, Write};
 
 const SLOTS: usize = Slot::Part as usize + 1;
@@ -18,6 +18,11 @@ const SLOTS: usize = Slot::Part as usize + 1;
 /// Log id of the Raft log. The high bits of an application log's id hold an epoch, which is a Unix time, so
 /// the two never collide.
 pub(crate) const RAFT_LOG: u128 = u128::MAX;
+
+/// Returns whether `log` holds the rules of another.
+pub(crate) const fn is_rules_log(log: u128) -> bool {
+    log != RAFT_LOG && log != described_log(log)
+}
 
 /// Result of reading one entry, paired with its index.
 pub(crate) type EntryResult = Result<(u64, Bytes), StoreError>;

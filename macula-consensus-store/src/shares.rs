@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BufMut as _};
 use macula_proto::UnixMillis;
 
-use crate::memtable::RAFT_LOG;
-
 /// Marks an entry as a captured message. No UTF-8 text starts with these bytes.
 pub const CAPTURED_PREFIX: &[u8] = b"\xffMC\x01";
 
@@ -33,12 +31,9 @@ pub const fn described_log(log: u128) -> u128 {
     log & !RULES_BIT
 }
 
-pub(crate) const fn is_rules_log(log: u128) -> bool {
-    log != RAFT_LOG && log & RULES_BIT != 0
-}
-
 /// The division of a log among sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct ShareRules {
     /// The levels of a topic that precede the name of its site. All other entries belong to the site with the empty name.
     pub prefix: String,
@@ -50,6 +45,7 @@ pub struct ShareRules {
 
 /// The offset below which a site's entries are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct Floor {
     /// The first offset that remains.
     pub offset: u64,

@@ -21,8 +21,8 @@ use redb::{
 use crate::journal::JournalPosition;
 use crate::location::StoreLocation;
 use crate::stamp::{self, AcceptedStamps, Stamp, Stamper};
-use crate::tables::{SUSPECT_GROUPS, Tables, clear_suspicion, found, single};
-use crate::{GroupId, StoreError, failure};
+use crate::tables::{SUSPECT_GROUPS, Tables, clear_suspicion, single};
+use crate::{GroupId, StoreError, failure, found};
 
 /// The [generation](file_generation) of the file.
 const GENERATION: TableDefinition<'static, (), u64> = TableDefinition::new("birth");

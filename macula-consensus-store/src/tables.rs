@@ -19,7 +19,7 @@ use macula_storage::Compactor;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use redb::{
     Database, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
-    TableError, TableHandle as _, Value, WriteTransaction,
+    TableHandle as _, Value, WriteTransaction,
 };
 
 use crate::blocks::{BlockCache, PackedLog, Packer, Progress};
@@ -29,7 +29,7 @@ use crate::journal::JournalPosition;
 use crate::memtable::{LogKey, Memtable, RAFT_LOG};
 use crate::record::Changes;
 use crate::runs::RUNS;
-use crate::{Entries, GroupId, PackedReader, Slot, StoreError, failure, fitting};
+use crate::{Entries, GroupId, PackedReader, Slot, StoreError, failure, fitting, found};
 
 /// Suspect groups, each with the reason.
 pub(crate) const SUSPECT_GROUPS: TableDefinition<'static, u128, &'static str> =
@@ -90,14 +90,6 @@ struct Unflushed {
     blocks: Arc<BlockCache>,
     /// Whether a log's rules have changed since the last checkpoint began.
     has_new_rules: bool,
-}
-
-/// Maps a missing table to `None`. New stores and those of earlier versions lack some tables.
-pub(crate) fn found<T>(table: Result<T, TableError>) -> Result<Option<T>, StoreError> {
-    match table {
-        Err(TableError::TableDoesNotExist(_)) => Ok(None),
-        table => table.map(Some).map_err(failure),
-    }
 }
 
 /// Reads the value of a single-row table.

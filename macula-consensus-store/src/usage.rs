@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Buf as _, BufMut as _};
 use macula_proto::{UnixMillis, sort};
 
-use crate::blocks::PackedLog;
+use crate::blocks::{PackedLog, Portion};
 use crate::shares::{Floor, ShareRules, put_text, stamp_of, take_text, topic_of};
 use crate::{Entries, GroupId, LogStore, StoreError};
 
@@ -64,17 +64,9 @@ impl SiteShare {
     }
 }
 
-/// Entries of one site that are deleted together: a row, or a single recent entry.
-#[derive(Debug)]
-pub(crate) struct Portion {
-    pub offsets: Range<u64>,
-    pub oldest: UnixMillis,
-    pub entries: u64,
-    pub bytes: u64,
-}
-
 /// The entries to delete from a log.
 #[derive(Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Eviction {
     /// The new floors.
     pub floors: BTreeMap<String, Floor>,

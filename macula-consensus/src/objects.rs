@@ -22,7 +22,6 @@ mod machine;
 #[cfg(test)]
 mod model_test;
 mod names;
-mod position;
 mod query;
 mod queue;
 #[cfg(test)]
@@ -32,10 +31,12 @@ mod session;
 mod shares;
 mod snapshot;
 mod step;
-pub(crate) mod time_index;
 mod usage;
 mod version;
 mod window;
+
+use macula_consensus_store::position;
+pub(crate) use macula_consensus_store::time_index;
 
 pub use answer::{Answer, Ended, GrantStatus, Refusal};
 pub use capture::CaptureInfo;
@@ -48,6 +49,7 @@ pub(crate) use duration_counts::DurationCounts;
 pub use group_version::GroupVersion;
 pub use machine::Objects;
 pub use names::{ConsumerName, ElectionName, LockName, LogName};
+#[doc(inline)]
 pub use position::{
     ConsumerId, Epoch, FencingToken, LogId, LogIndex, LogOffset, Nonce, ParsePositionError, RequestId,
     SessionId, WriterId, WriterSequence,

@@ -69,6 +69,8 @@ mod plugins;
 mod previews;
 mod queues;
 mod reconfigure;
+#[doc(hidden)]
+pub mod redaction;
 mod remote;
 mod request;
 mod retained;

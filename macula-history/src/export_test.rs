@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
-use std::future::Future;
 
 use macula::Node;
 use macula::coordination::CapturedMessage;
+use macula_testkit::wait_until_within;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -111,15 +111,8 @@ impl Rig {
     }
 }
 
-fn until(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
-    let waiting = async move {
-        while !condition() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    async {
-        tokio::time::timeout(Duration::from_mins(1), waiting).await.expect("the condition holds in time")
-    }
+async fn until(condition: impl FnMut() -> bool) {
+    wait_until_within(Duration::from_mins(1), "the export reaches the expected state", condition).await;
 }
 
 #[tokio::test]

@@ -5,12 +5,13 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use macula::Node;
 use macula::coordination::CapturedMessage;
 use macula::pubsub::{PublicationTime, UnixMillis};
 use macula_history::History;
+use macula_testkit::wait_for_within;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -45,14 +46,7 @@ fn post(port: u16, path: &str) -> Option<String> {
 }
 
 async fn until<T>(what: &str, mut find: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + Duration::from_secs(90);
-    loop {
-        if let Some(found) = find() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "timed out: {what}");
-        sleep(Duration::from_millis(200)).await;
-    }
+    wait_for_within(Duration::from_secs(90), what, async || find().ok_or("not yet")).await
 }
 
 /// Appends readings, two per millisecond, during two crashes of the database. `stored` returns the time and number of each that it has.
@@ -95,6 +89,7 @@ async fn export_through_crashes(
             drop(database);
             database = start();
         }
+        // tidy: allow(sleep): paces the traffic, and waits for no condition
         sleep(Duration::from_millis(200)).await;
     }
     let expected: Vec<_> = expected.into_iter().collect();

@@ -27,6 +27,7 @@ struct Host {
     clock: Arc<TokioClock>,
     clock_error_ms: AtomicI64,
     is_offline: AtomicBool,
+    has_absent_member: AtomicBool,
 }
 
 fn encode(written: Written, content: &str) -> Bytes {
@@ -109,7 +110,7 @@ impl ScopeBoundary for Host {
     }
 
     fn is_alone(&self) -> bool {
-        true
+        !self.has_absent_member.load(Relaxed)
     }
 
     fn may_leave(&self, name: &Name, _: bool) -> bool {
@@ -162,6 +163,7 @@ impl Node {
                 clock: clock.clone(),
                 clock_error_ms: AtomicI64::new(if id == server { 0 } else { site_error_ms }),
                 is_offline: AtomicBool::new(id != server),
+                has_absent_member: AtomicBool::new(false),
             });
             let environment = StateEnvironment {
                 transport: transport.clone(),
@@ -351,6 +353,21 @@ async fn an_early_write_outranks_the_older_value_of_a_member_whose_clock_was_ahe
         sleep(SETTLED).await;
         assert!(site.read(name).starts_with("new"), "{name}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_of_a_new_board_outranks_an_older_value_that_only_an_absent_member_has() {
+    let [member, site] = Node::pair(0);
+    site.host.has_absent_member.store(true, Relaxed);
+    site.go_online().await;
+    for content in ["first", "new"] {
+        site.write("van.door", content, None).await;
+    }
+    let at = UnixMillis(site.running.node.time().0.saturating_add_signed(HOUR_MS));
+    let old = encode(Written { at, by: member.host.id, number: 1, until: None }, "old!");
+    site.running.node.on_sealed(member.host.id, site.realm(), &"van.door".parse().unwrap(), old);
+    sleep(SETTLED).await;
+    assert_eq!([site.read("van.door"), member.read("van.door")], ["new!"; 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,9 +10,9 @@ use redb::{ReadableTable as _, Table, TableHandle as _, WriteTransaction};
 use super::read::{read_block, rows_after, site_names};
 use super::row::{Row, disk_bytes};
 use super::{ENDS, ROWS, RowKey, SITES, SiteKey};
-use crate::memtable::{LogKey, Memtable, RAFT_LOG};
+use crate::memtable::{LogKey, Memtable, RAFT_LOG, is_rules_log};
 use crate::runs::{RUNS, RunKey};
-use crate::shares::{STAMP_BYTES, ShareRules, described_log, is_rules_log, rules_log, topic_of};
+use crate::shares::{STAMP_BYTES, ShareRules, described_log, rules_log, topic_of};
 use crate::{GroupId, StoreError, failure, fitting};
 
 /// Size of the entries that each site should have in a block, since fewer compress badly.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::{patterns, sort};
+use macula_proto::{UnixMillis, patterns, sort};
 use parking_lot::Mutex;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
@@ -14,9 +14,7 @@ use super::row::Row;
 use super::{ENDS, ROWS, RowKey, SITES, SiteKey};
 use crate::memtable::{EntryResult, LogKey};
 use crate::shares::topic_of;
-use crate::tables::found;
-use crate::usage::Portion;
-use crate::{StoreError, failure};
+use crate::{StoreError, failure, found};
 
 /// Size from which the cache drops its oldest blocks.
 const CACHE_BYTES: usize = 16 << 20;
@@ -40,6 +38,15 @@ impl Block {
         let index = |bound: u64| self.entries.partition_point(|(offset, _)| *offset < bound);
         self.entries.get(index(offsets.start)..index(offsets.end)).unwrap_or_default()
     }
+}
+
+/// Entries of one site that are deleted together: a row, or a single recent entry.
+#[derive(Debug)]
+pub(crate) struct Portion {
+    pub offsets: Range<u64>,
+    pub oldest: UnixMillis,
+    pub entries: u64,
+    pub bytes: u64,
 }
 
 /// The blocks that were read since the last checkpoint, because a reader needs many pages from each.

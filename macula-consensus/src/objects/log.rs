@@ -1,9 +1,11 @@
 //! Log metadata: bounds, writers and retention. The entries themselves are in the log store.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_consensus_store::shares::ShareRules;
 use macula_proto::{NodeId, UnixMillis};
 
 use super::age::AgeClock;
@@ -18,7 +20,6 @@ use super::limits::{Bounded, Limits, millis};
 use super::names::{ConsumerName, LogName};
 use super::position::{Epoch, FencingToken, LogId, LogOffset, Nonce, WriterId, WriterSequence};
 use super::recovery::{self, LogRecovery};
-use super::shares::Shares;
 use super::step::Step;
 use super::time_index::{SearchKey, TimeIndex};
 use super::usage::within;
@@ -63,6 +64,23 @@ pub(super) struct Log {
     pub(super) consumers: BTreeMap<ConsumerName, Consumer>,
     /// Set if the size limit is divided among sites. `bytes` and the chunks then include the entries that sites have lost.
     pub(super) shares: Option<Shares>,
+}
+
+/// The state of a log that is shared by site. See `shares.rs`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Shares {
+    pub(super) rules: Arc<ShareRules>,
+    /// The last measurement, plus the entries that were appended since.
+    pub(super) bytes: u64,
+    /// The size of those entries, or `u64::MAX` if the log has changed in another way.
+    pub(super) unmeasured_bytes: u64,
+}
+
+impl Shares {
+    pub(super) const fn add(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.unmeasured_bytes = self.unmeasured_bytes.saturating_add(bytes);
+    }
 }
 
 /// A run of consecutive entries, with append times according to [`AgeClock`].

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula_consensus_store::shares::ShareRules;
 use macula_proto::{NodeId, UnixMillis};
 
 use super::answer::Answer;
@@ -16,7 +18,7 @@ use super::consumer::{ConsumerInfo, PullOutcome, Worker};
 use super::election::Candidate;
 use super::group_version::GroupVersion;
 use super::lock::Wait;
-use super::log::Log;
+use super::log::{Log, Shares};
 use super::machine::Objects;
 use super::names::{ElectionName, LockName, LogName};
 use super::position::{
@@ -348,5 +350,25 @@ impl Objects {
     ) -> Option<Answer> {
         let writer = self.logs.by_name.get(log)?.writers.get(&writer)?;
         if writer.owner == by { writer.answered(sequence) } else { None }
+    }
+}
+
+impl Objects {
+    fn shared_logs(&self) -> impl Iterator<Item = (&LogName, &Log, &Shares)> {
+        let logs = (self.version >= GroupVersion::FOURTH).then_some(&self.logs.by_name).into_iter().flatten();
+        logs.filter_map(|(name, log)| Some((name, log, log.shares.as_ref()?)))
+    }
+
+    /// Returns the rules of a log that is shared by site.
+    pub(crate) fn share_rules(&self, id: LogId) -> Option<Arc<ShareRules>> {
+        self.shared_logs().find(|(_, log, _)| log.id == id).map(|(_, _, shares)| shares.rules.clone())
+    }
+
+    /// Returns the logs that the leader should measure.
+    pub(crate) fn unmeasured_logs(&self) -> Vec<LogName> {
+        self.shared_logs()
+            .filter(|(_, log, _)| log.needs_measurement())
+            .map(|(name, ..)| name.clone())
+            .collect()
     }
 }

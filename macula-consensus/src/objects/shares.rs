@@ -5,14 +5,12 @@
 
 use std::sync::Arc;
 
-use macula_consensus_store::shares::{Floor, ShareRules, rules_log};
+use macula_consensus_store::shares::{Floor, ShareRules};
 use macula_proto::UnixMillis;
 
 use super::answer::{Answer, Answered, Ended, Refusal};
 use super::change::LogWrite;
-use super::group_version::GroupVersion;
-use super::log::{CHUNKS_PER_LIMIT, Log, Logs};
-use super::machine::Objects;
+use super::log::{CHUNKS_PER_LIMIT, Log, Logs, Shares};
 use super::names::LogName;
 use super::position::{LogId, LogOffset};
 use super::step::Step;
@@ -22,22 +20,6 @@ const MEASURED_BYTES_MAX: u64 = 4 << 20;
 
 /// Maximum number of floors per log. Beyond it, all sites lose the entries below the lowest.
 const FLOORS_MAX: usize = 10_000;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shares {
-    pub(super) rules: Arc<ShareRules>,
-    /// The last measurement, plus the entries that were appended since.
-    pub(super) bytes: u64,
-    /// The size of those entries, or `u64::MAX` if the log has changed in another way.
-    pub(super) unmeasured_bytes: u64,
-}
-
-impl Shares {
-    pub(super) const fn add(&mut self, bytes: u64) {
-        self.bytes = self.bytes.saturating_add(bytes);
-        self.unmeasured_bytes = self.unmeasured_bytes.saturating_add(bytes);
-    }
-}
 
 impl Logs {
     pub(super) fn share_by_site(&mut self, step: &mut Step<'_>, name: &LogName, prefix: String) -> Answered {
@@ -110,7 +92,7 @@ impl Log {
         step.out.writes.push(rules_write(self.id, rules));
     }
 
-    fn needs_measurement(&self) -> bool {
+    pub(super) fn needs_measurement(&self) -> bool {
         self.shares.as_ref().is_some_and(|shares| {
             let step = shares.rules.step_bytes;
             shares.unmeasured_bytes >= step.min(MEASURED_BYTES_MAX)
@@ -126,33 +108,5 @@ pub(crate) fn rules_write(log: LogId, rules: &ShareRules) -> LogWrite {
         offset: LogOffset(0),
         stamp: UnixMillis(0),
         entry: rules.encode().into(),
-    }
-}
-
-impl LogId {
-    /// Returns the id under which the store keeps this log's rules.
-    pub(crate) const fn of_rules(mut self) -> Self {
-        self.epoch.0 = (rules_log((self.epoch.0 as u128) << 64) >> 64) as u64;
-        self
-    }
-}
-
-impl Objects {
-    fn shared_logs(&self) -> impl Iterator<Item = (&LogName, &Log, &Shares)> {
-        let logs = (self.version >= GroupVersion::FOURTH).then_some(&self.logs.by_name).into_iter().flatten();
-        logs.filter_map(|(name, log)| Some((name, log, log.shares.as_ref()?)))
-    }
-
-    /// Returns the rules of a log that is shared by site.
-    pub(crate) fn share_rules(&self, id: LogId) -> Option<Arc<ShareRules>> {
-        self.shared_logs().find(|(_, log, _)| log.id == id).map(|(_, _, shares)| shares.rules.clone())
-    }
-
-    /// Returns the logs that the leader should measure.
-    pub(crate) fn unmeasured_logs(&self) -> Vec<LogName> {
-        self.shared_logs()
-            .filter(|(_, log, _)| log.needs_measurement())
-            .map(|(name, ..)| name.clone())
-            .collect()
     }
 }

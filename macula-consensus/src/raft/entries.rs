@@ -8,7 +8,7 @@ use macula_consensus_store::{Block, Measurement};
 
 use super::error::GroupError;
 use super::group::Group;
-use super::state::{LogEntry, number};
+use super::state::LogEntry;
 use crate::objects::{ConsumerId, LogId, LogInfo, LogName, LogOffset, QueueOperation};
 use crate::{LogStore, SiteShare};
 
@@ -59,7 +59,7 @@ impl<S: LogStore> Group<S> {
         from: u64,
     ) -> Result<Option<Arc<Block>>, GroupError> {
         let mut found = None;
-        self.log_entries.store.with_packed(self.log_entries.group, number(log), &mut |packed| {
+        self.log_entries.store.with_packed(self.log_entries.group, log.number(), &mut |packed| {
             packed.search(&rules.prefix, pattern, from).map(|block| found = block)
         })?;
         Ok(found)
@@ -68,7 +68,7 @@ impl<S: LogStore> Group<S> {
     fn measure<'a>(&self, log: &LogInfo, rules: &'a ShareRules) -> Result<Measurement<'a>, GroupError> {
         let entries = &self.log_entries;
         let read = |from| entries.read(log.id, from, log.next.0, PAGE_BYTES);
-        let key = (entries.group, number(log.id));
+        let key = (entries.group, log.id.number());
         Ok(Measurement::take(&*entries.store, key, rules, log.first.0..log.next.0, &read)?)
     }
 

@@ -228,7 +228,14 @@ impl<S: LogStore> Group<S> {
         let ending = CancellationToken::new();
         let entries = log_entries.clone();
         let until = ending.clone();
-        tokio::spawn(boxed(super::restore::write_images(raft.clone(), entries, image_due, turnover, until)));
+        tokio::spawn(boxed(super::restore::write_images(
+            raft.clone(),
+            entries,
+            view.clone(),
+            image_due,
+            turnover,
+            until,
+        )));
         Ok(Self { id, me, raft, view, log, log_entries, election_state, panicked, ending })
     }
 

@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use super::log::RaftLog;
-use super::state::{LogEntries, Raft, State, Turnover, image, leftovers};
+use super::state::{LogEntries, Raft, State, Turnover, View, image, leftovers};
 use super::types::{Position, Types};
 use crate::objects::Effects;
 use crate::{GroupId, LogStore, StoreError, Write};
@@ -108,6 +108,7 @@ impl<S: LogStore> State<S> {
 pub(super) async fn write_images<S: LogStore>(
     raft: Raft<S>,
     log_entries: LogEntries<S>,
+    view: Arc<View>,
     due: Arc<Notify>,
     turnover: Arc<Mutex<Turnover>>,
     ending: CancellationToken,
@@ -130,6 +131,7 @@ pub(super) async fn write_images<S: LogStore>(
                 *turnover.lock() = Turnover::default();
                 snapshot_and_purge(&raft).await
             }
+            Ok(()) if view.may_share() => snapshot_and_purge_previous(&raft).await,
             Ok(()) => raft.trigger().snapshot().await,
             Err(_) => Ok(()),
         };
@@ -137,6 +139,15 @@ pub(super) async fn write_images<S: LogStore>(
             return;
         }
     }
+}
+
+/// Takes a snapshot, and purges the log that the previous one covers. Followers can catch up from the rest.
+async fn snapshot_and_purge_previous<S: LogStore>(raft: &Raft<S>) -> Result<(), Fatal<Types>> {
+    let previous = raft.metrics().borrow_watched().snapshot;
+    if let Some(previous) = previous {
+        raft.trigger().purge_log(previous.index).await?;
+    }
+    raft.trigger().snapshot().await
 }
 
 /// Takes a snapshot and purges the log that it covers.

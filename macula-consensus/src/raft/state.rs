@@ -24,7 +24,8 @@ use tokio::sync::{Notify, broadcast, watch};
 use super::codec::{image_in, image_out, stored};
 use super::types::{Entry, Position, Proposal, SnapshotMeta, StoredMembership, Types};
 use crate::objects::{
-    Answer, Change, Command, Effects, LogId, LogIndex, LogOffset, LogWrite, Objects, rules_write,
+    Answer, Change, Command, Effects, GroupVersion, LogId, LogIndex, LogOffset, LogWrite, Objects,
+    rules_write,
 };
 use crate::{GroupId, LogStore, Slot, StoreError, Write};
 use macula_consensus_store::shares::{described_log, rules_log};
@@ -42,6 +43,9 @@ const UNPACED_BYTES_MAX: usize = 256 * 1024;
 
 /// Maximum number of command bytes between two snapshots. Bounds the replay at startup.
 const BYTES_PER_SNAPSHOT: usize = 64 * 1024 * 1024;
+
+/// The same for a group with compressed logs, beside which the Raft log's plain copies would be large.
+const SHARED_BYTES_PER_SNAPSHOT: usize = 8 * 1024 * 1024;
 
 /// One entry of an application log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,11 +74,6 @@ impl<S> Clone for LogEntries<S> {
     }
 }
 
-/// Returns a log's key in the store.
-pub(super) const fn number(log: LogId) -> u128 {
-    ((log.epoch.0 as u128) << 64) | log.index.0 as u128
-}
-
 impl<S: LogStore> LogEntries<S> {
     pub(crate) fn new(group: GroupId, store: Arc<S>) -> Self {
         Self { group, store, pending: Arc::default(), sent: Arc::default() }
@@ -95,7 +94,7 @@ impl<S: LogStore> LogEntries<S> {
         if from >= in_store {
             return macula_consensus_store::fitting(pending.into_iter().map(Ok), bytes_max);
         }
-        let stored = self.store.log_entries(self.group, number(log), from, in_store, bytes_max)?;
+        let stored = self.store.log_entries(self.group, log.number(), from, in_store, bytes_max)?;
         let next = stored.last().map_or(from, |(last, _)| last + 1);
         // If the page reaches the end of the stored entries, or a gap before that end, continue with the pending ones.
         let rest = pending.into_iter().filter(|_| next == in_store || next == from);
@@ -146,7 +145,7 @@ impl<S: LogStore> LogEntries<S> {
         }
         let mut existing = BTreeMap::new();
         for (log, Range { start, end }) in put {
-            let stored = self.store.log_entries(self.group, number(log), start, end, usize::MAX)?;
+            let stored = self.store.log_entries(self.group, log.number(), start, end, usize::MAX)?;
             existing.extend(stored.into_iter().map(|(offset, entry)| ((log, offset), entry)));
         }
         effects.retain(|write| match write {
@@ -165,7 +164,7 @@ impl<S: LogStore> LogEntries<S> {
 
     /// Stores an entry received in a snapshot transfer.
     pub(crate) async fn take(&self, log: LogId, offset: u64, sealed: Bytes) -> Result<(), StoreError> {
-        let put = Write::LogPut { log: number(log), offset, entry: sealed };
+        let put = Write::LogPut { log: log.number(), offset, entry: sealed };
         self.store.room().await;
         self.store.write(Batch { group: self.group, writes: vec![put], urgent: false, done: None })?;
         let mut sent = self.sent.lock();
@@ -186,10 +185,10 @@ impl<S: LogStore> LogEntries<S> {
 pub(super) fn store_write(effect: &LogWrite) -> Write {
     match effect {
         LogWrite::Put { log, offset, stamp, entry } => {
-            Write::LogPut { log: number(*log), offset: offset.0, entry: seal(*stamp, entry) }
+            Write::LogPut { log: log.number(), offset: offset.0, entry: seal(*stamp, entry) }
         }
-        LogWrite::Trim { log, up_to } => Write::LogTrim { log: number(*log), below: up_to.0 },
-        LogWrite::Drop { log } => Write::LogTrim { log: number(*log), below: u64::MAX },
+        LogWrite::Trim { log, up_to } => Write::LogTrim { log: log.number(), below: up_to.0 },
+        LogWrite::Drop { log } => Write::LogTrim { log: log.number(), below: u64::MAX },
     }
 }
 
@@ -234,6 +233,11 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// Returns whether the group's version has logs that are shared by site.
+    pub(super) fn may_share(&self) -> bool {
+        self.objects.read().version() >= GroupVersion::FOURTH
+    }
+
     /// Subscribes to all changes. A receiver that lags gets an error and must re-read the objects.
     pub(crate) fn watch(&self) -> broadcast::Receiver<Change> {
         self.changes.subscribe()
@@ -388,7 +392,7 @@ pub(crate) fn leftovers<S: LogStore>(
 ) -> Result<Vec<Write>, StoreError> {
     let logs = objects.logs(None, usize::MAX);
     let first_offsets: BTreeMap<u128, u64> =
-        logs.iter().map(|log| (number(log.id), log.first.0)).collect_tree();
+        logs.iter().map(|log| (log.id.number(), log.first.0)).collect_tree();
     let mut writes = Vec::new();
     for stored in store.logs(group)? {
         // The store lists only the rules of a log whose entries are all compressed.
@@ -430,7 +434,9 @@ impl<S: LogStore> RaftStateMachine<Types> for State<S> {
             answers.extend(responder.map(|responder| (responder, answer)));
         }
         self.flush_effects(&mut effects, &mut answers)?;
-        if self.behind_image >= BYTES_PER_SNAPSHOT {
+        if self.behind_image
+            >= if self.view.may_share() { SHARED_BYTES_PER_SNAPSHOT } else { BYTES_PER_SNAPSHOT }
+        {
             self.behind_image = 0;
             self.image_due.notify_one();
         }

@@ -4,13 +4,12 @@
 //! metrics and the end of the log. Payloads and stored values are never requested, and secrets are redacted
 //! from the rest.
 
-mod secrets;
-
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use macula_console::api::Status;
+use macula_console::redaction;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::timeout;
@@ -129,7 +128,7 @@ fn shown(response: &str) -> String {
         // Redact log lines together, because a PEM key spans several lines.
         Ok(Value::Array(rows)) if rows.iter().any(Value::is_string) => {
             let lines: Vec<&str> = rows.iter().filter_map(Value::as_str).collect();
-            secrets::cleared(&lines.join("\n"))
+            redaction::cleared(&lines.join("\n"))
         }
         Ok(Value::Array(rows)) => {
             let more = rows.len().saturating_sub(ROWS_MAX);
@@ -149,19 +148,19 @@ fn shown(response: &str) -> String {
 }
 
 fn row(mut row: Value) -> String {
-    secrets::clear(&mut row);
+    redaction::clear(&mut row);
     row.to_string()
 }
 
 fn line(line: &str) -> String {
     match serde_json::from_str(line) {
         Ok(document @ Value::Object(_)) => row(document),
-        _ => secrets::cleared(line),
+        _ => redaction::cleared(line),
     }
 }
 
 fn pretty(document: &mut Value) -> String {
-    secrets::clear(document);
+    redaction::clear(document);
     format!("{document:#}")
 }
 
@@ -184,26 +183,5 @@ impl Row for Part {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lists_are_truncated_and_printed_one_row_per_line() {
-        let rows: Vec<_> = (0..ROWS_MAX + 5).map(|n| serde_json::json!({ "id": n, "token": "x" })).collect();
-        let shown_rows = shown(&Value::from(rows).to_string());
-        assert_eq!(shown_rows.lines().count(), ROWS_MAX + 1);
-        assert!(shown_rows.starts_with(r#"{"id":0,"token":"[removed]"}"#), "{}", &shown_rows[..80]);
-        assert!(shown_rows.ends_with("… and 5 more"));
-        assert_eq!(shown("[]"), "none");
-        let log = serde_json::json!([
-            "-----BEGIN PRIVATE KEY-----",
-            "MC4CAQAw",
-            "-----END PRIVATE KEY-----",
-            "ready"
-        ]);
-        assert_eq!(shown(&log.to_string()), "[removed]\nready");
-        assert_eq!(shown("# HELP a\na_total 1\n"), "# HELP a\na_total 1");
-        assert_eq!(shown("{\"a\":1}\n{\"secret\":\"x\"}\n"), "{\"a\":1}\n{\"secret\":\"[removed]\"}");
-        assert_eq!(time_in_name(1_700_000_000_999), "-221320");
-    }
-}
+#[path = "bundle_test.rs"]
+mod tests;

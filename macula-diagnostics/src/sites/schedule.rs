@@ -6,7 +6,7 @@ use std::time::Duration;
 use macula_proto::{Backoff, NodeId};
 use tokio::time::Instant;
 
-use super::roster::SiteStatus;
+use super::roster::{SiteReport, SiteStatus};
 
 /// Number of sites that must vanish together, leaving none, for a server to blame its own uplink.
 pub const CUT_OFF_SITES_MIN: usize = 3;
@@ -49,6 +49,8 @@ struct Watched {
     health: Option<SiteStatus>,
     /// The time since which its process has answered with a health that is worse than the confirmed one.
     worse_since: Option<Instant>,
+    /// The checks that have failed in its last answer.
+    failed_checks: Vec<String>,
     /// The time at which it is asked once more, in case it has not noticed a problem, and so does not report its end.
     review_at: Option<Instant>,
     /// The earliest time for the next query, and the delay after another failure.
@@ -95,6 +97,7 @@ impl Schedule {
             has_query: false,
             health: (!self.troubled.remove(&id)).then_some(SiteStatus::Healthy),
             worse_since: None,
+            failed_checks: Vec::new(),
             review_at: None,
             next_query: now,
             retry_delay: BACKOFF.min,
@@ -169,9 +172,14 @@ impl Schedule {
     }
 
     /// Records the health in an answer, before the query is [finished](Self::finish_query). An improvement counts at once, and a
-    /// problem when a later answer has confirmed it.
-    pub fn note_health(&mut self, id: NodeId, health: SiteStatus, now: Instant) {
+    /// problem when the same check still fails in a later answer.
+    pub fn note_health(&mut self, id: NodeId, report: &SiteReport, now: Instant) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
+        let health = SiteStatus::from(report.health);
+        let earlier = std::mem::replace(&mut node.failed_checks, report.failed_checks.clone());
+        if !earlier.is_empty() && !earlier.iter().any(|check| report.failed_checks.contains(check)) {
+            node.worse_since = None;
+        }
         let is_worse = health > node.health.unwrap_or(SiteStatus::Healthy);
         node.worse_since = is_worse.then(|| node.worse_since.unwrap_or(now));
         if let Some(since) = node.worse_since {
@@ -259,6 +267,7 @@ mod tests {
     use SiteStatus::{Degraded, Healthy};
 
     use super::*;
+    use crate::sites::roster::SiteHealth;
 
     const GRACE: Duration = Duration::from_mins(2);
     const SITE: NodeId = NodeId::from_bytes([1; 32]);
@@ -291,15 +300,22 @@ mod tests {
         assert_eq!(replay(&[4, 0, 0, 0, 1, 3, 3]), "00!!011");
     }
 
-    /// Answers each query with the next of `answers`. Returns the second of each query, and the status after it.
-    fn answer(mut schedule: Schedule, answers: &[SiteStatus]) -> Vec<(u64, Option<SiteStatus>)> {
+    /// Returns the report of a site at which one check warns, or none if `check` is empty.
+    fn report(check: &str) -> SiteReport {
+        let health = if check.is_empty() { SiteHealth::Healthy } else { SiteHealth::Degraded };
+        let failed_checks = check.split_whitespace().map(Into::into).collect();
+        SiteReport { health, failed_checks, ..SiteReport::default() }
+    }
+
+    /// Answers each query with the [`report`] of the next check. Returns the second of each query, and the status after it.
+    fn answer(mut schedule: Schedule, checks: &[&str]) -> Vec<(u64, Option<SiteStatus>)> {
         let start = Instant::now();
         schedule.observe(SITE, Presence::Alive(1), start);
         let mut statuses = Vec::new();
-        for health in answers {
+        for check in checks {
             let now = schedule.deadline(GRACE).expect("a query is due");
             assert_eq!(schedule.next_query(now), Some(SITE));
-            schedule.note_health(SITE, *health, now);
+            schedule.note_health(SITE, &report(check), now);
             schedule.finish_query(SITE, true, now);
             statuses.push(((now - start).as_secs(), schedule.status(&SITE)));
         }
@@ -309,14 +325,14 @@ mod tests {
 
     #[test]
     fn a_brief_problem_causes_no_alert() {
-        let statuses = answer(Schedule::default(), &[Degraded, Healthy]);
-        assert_eq!(statuses, [(0, Some(Healthy)), (10, Some(Healthy))]);
+        let statuses = answer(Schedule::default(), &["mesh", "durable", ""]);
+        assert_eq!(statuses, [0, 10, 20].map(|second| (second, Some(Healthy))));
     }
 
     #[test]
     fn a_confirmed_problem_is_reviewed_once() {
-        for last in [Healthy, Degraded] {
-            let statuses = answer(Schedule::default(), &[Degraded, Degraded, last]);
+        for (check, last) in [("", Healthy), ("disk", Degraded)] {
+            let statuses = answer(Schedule::default(), &["disk", "disk", check]);
             assert_eq!(statuses, [(0, Some(Healthy)), (10, Some(Degraded)), (30, Some(last))]);
         }
     }
@@ -328,8 +344,8 @@ mod tests {
             schedule.doubt([SITE].into());
             schedule
         };
-        assert_eq!(answer(restarted(), &[Healthy]), [(0, Some(Healthy))]);
-        assert_eq!(answer(restarted(), &[Degraded; 3])[..2], [(0, None), (10, Some(Degraded))]);
+        assert_eq!(answer(restarted(), &[""]), [(0, Some(Healthy))]);
+        assert_eq!(answer(restarted(), &["disk"; 3])[..2], [(0, None), (10, Some(Degraded))]);
     }
 
     #[test]
@@ -339,7 +355,7 @@ mod tests {
         for _ in 0..2 {
             schedule.observe(SITE, Presence::Alive(1), now);
             assert_eq!(schedule.next_query(now), Some(SITE));
-            schedule.note_health(SITE, Degraded, now);
+            schedule.note_health(SITE, &report("mesh"), now);
             schedule.finish_query(SITE, true, now);
             schedule.observe(SITE, Presence::Suspect, now);
             now += 2 * CONFIRMATION_DELAY;

@@ -40,6 +40,7 @@ fn group_frames() {
         from: 7,
         count: 0,
         list: false,
+        usage: false,
         pull: None,
         history: None,
     };

@@ -58,7 +58,13 @@ impl<T: Transport> SharedState<T> {
         }
         let is_unknown = mesh.watch.is_unsupported() && !mesh.is_caught_up(id);
         let is_blind = is_held && (!own.has_had_answer || is_unknown || own.is_blind(id));
-        let is_early = !knows_members && !is_shared && (is_blind || !is_held);
+        // The replicas drop the value of a retired board, which an absent member may still have and issue again.
+        let lacks_predecessor = || {
+            let is_first = mesh.table.register(id).is_none_or(|known| known.raw().is_none());
+            (is_first || own.writes.get(id).is_some_and(|write| write.is_early))
+                && !sides.boundary().is_alone()
+        };
+        let is_early = !knows_members && !is_shared && (is_blind || !is_held || lacks_predecessor());
         let at = self.inner.now().unix;
         let steps_ms = self.inner.time.lock().steps_ms();
         let write = OwnWrite { register: register.clone(), is_shared, is_early, is_blind, at, steps_ms };

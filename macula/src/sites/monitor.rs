@@ -166,10 +166,10 @@ async fn ask(node: Node, id: NodeId) {
     }
     let outcome = query::ask(&node, id, &[], false).await;
     let has_answered = !matches!(outcome, Err(SiteQueryError::NoAnswer | SiteQueryError::Busy));
-    let health = keeper.roster().entries().get(&id).and_then(|entry| Some(entry.report.as_ref()?.health));
+    let report = keeper.roster().entries().get(&id).and_then(|entry| entry.report.clone());
     let schedule = &mut keeper.monitor.lock().schedule;
-    if let Some(health) = health.filter(|_| outcome.is_ok()) {
-        schedule.note_health(id, health.into(), Instant::now());
+    if let Some(report) = report.filter(|_| outcome.is_ok()) {
+        schedule.note_health(id, &report, Instant::now());
     }
     schedule.finish_query(id, has_answered, Instant::now());
     keeper.monitor_changed.notify_one();

@@ -6,7 +6,9 @@ use macula_proto::{Contact, wire};
 use prost::Message as _;
 
 use crate::inputs::{Inputs, KEY, as_text, texts, vectors};
-use crate::{Target, secrets};
+use macula_console::redaction;
+
+use crate::Target;
 
 pub(crate) const TARGETS: &[Target] = &[
     Target::new(
@@ -34,13 +36,13 @@ pub(crate) const TARGETS: &[Target] = &[
 fn redaction(text: &str) -> bool {
     const SECRET: &str = "Zq7hidden";
     if let Ok(mut document) = serde_json::from_str(text) {
-        secrets::clear(&mut document);
+        redaction::clear(&mut document);
     }
     let long = SECRET.repeat(8);
     let key = format!("-----BEGIN PRIVATE KEY-----\n{long}\n{SECRET}\n-----END PRIVATE KEY-----");
     let log = format!("{text}\n{key}\n{text}\nmacula1{long}\n{text}\npassword={SECRET}\n{text}");
-    assert!(text.contains("Zq7") || !secrets::cleared(&log).contains(SECRET));
-    secrets::cleared(text) != text
+    assert!(text.contains("Zq7") || !redaction::cleared(&log).contains(SECRET));
+    redaction::cleared(text) != text
 }
 
 /// Returns objects of each kind with headers of 2 to 5 zero bytes, one of which encodes an empty object.

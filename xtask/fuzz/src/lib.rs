@@ -22,8 +22,6 @@ mod plugins;
 mod proto;
 #[path = "../../../macula-proto/tests/schema/mod.rs"]
 mod schema;
-#[path = "../../../macula-ctl/src/commands/bundle/secrets.rs"]
-mod secrets;
 mod settings;
 
 use allocation_counter::measure;

@@ -27,7 +27,7 @@ const LAYERS: [(&str, u8, Option<&[&str]>); 40] = [
     (
         "macula-consensus-store",
         3,
-        Some(&["macula-files", "macula-proto", "macula-transport", "macula-storage"]),
+        Some(&["macula-checker", "macula-files", "macula-proto", "macula-transport", "macula-storage"]),
     ),
     (
         "macula-consensus",

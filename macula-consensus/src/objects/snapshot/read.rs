@@ -16,7 +16,7 @@ use super::super::consumer::{Consumer, Gap, OpenEntry, Settings, Worker};
 use super::super::election::{Candidate, Election};
 use super::super::limits::{DISMISSED_MAX, Limits, TTL_MAX, TTL_MIN, VALUE_BYTES_MAX};
 use super::super::lock::{Hold, Lock, Wait};
-use super::super::log::{Chunk, Log, Writer};
+use super::super::log::{Chunk, Log, Shares, Writer};
 use super::super::machine::Objects;
 use super::super::names::{ElectionName, LockName, LogName};
 use super::super::position::{
@@ -24,7 +24,6 @@ use super::super::position::{
 };
 use super::super::recovery::{self, RECOVERIES_MAX};
 use super::super::session::Session;
-use super::super::shares::Shares;
 use super::super::time_index::TimeIndex;
 use super::super::window::RequestWindow;
 use super::SnapshotError;

@@ -6,6 +6,8 @@ use std::str::FromStr;
 use macula_proto::wire;
 use serde::{Deserialize, Serialize};
 
+use crate::shares::rules_log;
+
 /// The index of a command in a group's replicated log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct LogIndex(pub u64);
@@ -40,13 +42,13 @@ macro_rules! place {
                 Self { epoch, index }
             }
 
-            #[allow(dead_code, reason = "not every id type is encoded")]
-            pub(crate) const fn to_wire(self) -> wire::LogPlace {
+            #[doc(hidden)]
+            pub const fn to_wire(self) -> wire::LogPlace {
                 wire::LogPlace { epoch: self.epoch.0, index: self.index.0 }
             }
 
-            #[allow(dead_code, reason = "not every id type is decoded")]
-            pub(crate) fn from_wire(place: Option<wire::LogPlace>) -> Self {
+            #[doc(hidden)]
+            pub fn from_wire(place: Option<wire::LogPlace>) -> Self {
                 let place = place.unwrap_or_default();
                 Self { epoch: Epoch(place.epoch), index: LogIndex(place.index) }
             }
@@ -83,15 +85,14 @@ place! {
     /// The log position at which an election or lock was granted.
     ///
     /// A later grant of the same name always has a larger token, so a resource that remembers the largest
-    /// token can reject stale holders (see [`FencedStore`](crate::FencedStore)). Shared locks that
+    /// token can reject stale holders (see `FencedStore`). Shared locks that
     /// are granted together have the same token.
     ///
     /// ```
-    /// use macula_consensus::FencingToken;
-    ///
+    /// # use macula_consensus_store::position::{FencingToken, ParsePositionError};
     /// let (before, after): (FencingToken, FencingToken) = ("0.700".parse()?, "1.12".parse()?);
     /// assert!(before < after, "the epoch takes precedence");
-    /// # Ok::<(), macula_consensus::ParsePositionError>(())
+    /// # Ok::<(), ParsePositionError>(())
     /// ```
     FencingToken
 }
@@ -116,6 +117,27 @@ place! {
     ConsumerId
 }
 
+#[doc(hidden)]
+impl LogId {
+    /// Returns the log's key in the store.
+    pub const fn number(self) -> u128 {
+        ((self.epoch.0 as u128) << 64) | self.index.0 as u128
+    }
+
+    /// Returns the id under which the store keeps the log's rules.
+    #[must_use]
+    pub const fn of_rules(self) -> Self {
+        Self { epoch: Epoch((rules_log(self.number()) >> 64) as u64), ..self }
+    }
+}
+
+#[cfg(feature = "testing")]
+impl From<FencingToken> for macula_checker::model::Token {
+    fn from(token: FencingToken) -> Self {
+        Self(token.epoch.0, token.index.0)
+    }
+}
+
 /// A random value that makes opening a session or writer idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Nonce(pub u64);
@@ -128,7 +150,7 @@ pub struct RequestId(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriterSequence(pub u64);
 
-/// The position of an entry in a log, counting up from 0 without gaps.
+/// The position of an entry in a log, counting up from 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct LogOffset(pub u64);
 

@@ -7,11 +7,11 @@
 use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use macula_consensus_store::shares::CAPTURED_PREFIX;
 use macula_proto::{PublicationTime, UnixMillis};
 use prost::Message as _;
 
-use super::position::LogOffset;
+use crate::position::LogOffset;
+use crate::shares::CAPTURED_PREFIX;
 
 const BLOCKS_MAX: usize = 1_024;
 const BLOCK_BYTES: usize = 24;
@@ -21,28 +21,29 @@ const BLOCK_ENTRIES: u64 = 256;
 
 /// The fields of a `CapturedEntry` by which it is searched.
 #[derive(prost::Message)]
-pub(crate) struct SearchKey {
+#[doc(hidden)]
+pub struct SearchKey {
     #[prost(string, tag = "1")]
-    pub(crate) topic: String,
+    pub topic: String,
     #[prost(uint64, tag = "6")]
     time: u64,
 }
 
 impl SearchKey {
     /// Returns `None` if the entry was not captured.
-    pub(crate) fn of(entry: &[u8]) -> Option<Self> {
+    pub fn of(entry: &[u8]) -> Option<Self> {
         Self::decode(entry.strip_prefix(CAPTURED_PREFIX)?).ok()
     }
 
     /// Returns the time of publication, or `appended` if an older release has captured the entry.
-    pub(crate) fn time(&self, appended: UnixMillis) -> UnixMillis {
+    pub fn time(&self, appended: UnixMillis) -> UnixMillis {
         PublicationTime::from_wire(self.time).map_or(appended, |time| time.at)
     }
 }
 
 /// The blocks in order. Each begins where the previous one ends.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct TimeIndex(Vec<Block>);
+pub struct TimeIndex(Vec<Block>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Block {
@@ -53,7 +54,7 @@ struct Block {
 
 impl TimeIndex {
     /// Adds the entry at `offset`, which follows all others.
-    pub(super) fn push(&mut self, offset: LogOffset, published: UnixMillis, appended: UnixMillis) {
+    pub fn push(&mut self, offset: LogOffset, published: UnixMillis, appended: UnixMillis) {
         if self.0.is_empty() && offset.0 > 0 {
             // An older release may have applied the earlier entries.
             self.0.push(Block { end: offset.0, earliest: 0, latest: appended.max(published).0 });
@@ -78,12 +79,12 @@ impl TimeIndex {
     }
 
     /// Forgets the entries before `first`.
-    pub(super) fn trim(&mut self, first: LogOffset) {
+    pub fn trim(&mut self, first: LogOffset) {
         self.0.drain(..self.0.partition_point(|block| block.end <= first.0));
     }
 
     /// Returns the first range within `offsets` that may have messages from `times`.
-    pub(crate) fn next_range(&self, offsets: Range<u64>, times: &Range<UnixMillis>) -> Option<Range<u64>> {
+    pub fn next_range(&self, offsets: Range<u64>, times: &Range<UnixMillis>) -> Option<Range<u64>> {
         let mut start = offsets.start;
         let mut end = start;
         for block in &self.0[self.0.partition_point(|block| block.end <= offsets.start)..] {
@@ -98,7 +99,8 @@ impl TimeIndex {
         Some(start..offsets.end).filter(|range| !range.is_empty())
     }
 
-    pub(super) fn pack(&self) -> Bytes {
+    /// Encodes the index for a snapshot.
+    pub fn pack(&self) -> Bytes {
         let mut packed = Vec::with_capacity(self.0.len() * BLOCK_BYTES);
         for block in &self.0 {
             [block.end, block.earliest, block.latest].into_iter().for_each(|number| packed.put_u64(number));
@@ -107,7 +109,7 @@ impl TimeIndex {
     }
 
     /// Returns an empty index, with which everything is searched, if `packed` is invalid.
-    pub(super) fn unpack(packed: &[u8]) -> Self {
+    pub fn unpack(packed: &[u8]) -> Self {
         let block = |mut it: &[u8]| Block { end: it.get_u64(), earliest: it.get_u64(), latest: it.get_u64() };
         let blocks: Vec<Block> = packed.chunks_exact(BLOCK_BYTES).map(block).collect();
         let is_valid = blocks.len() <= BLOCKS_MAX && blocks.is_sorted_by(|one, next| one.end < next.end);

@@ -43,7 +43,7 @@ fn is_secret_name(name: &str) -> bool {
 }
 
 /// Redacts a JSON document in place.
-pub(super) fn clear(document: &mut Value) {
+pub fn clear(document: &mut Value) {
     match document {
         Value::String(text) => *text = cleared(text),
         Value::Array(items) => items.iter_mut().for_each(clear),
@@ -63,7 +63,7 @@ pub(super) fn clear(document: &mut Value) {
 }
 
 /// Returns `text` with all secrets redacted.
-pub(super) fn cleared(text: &str) -> String {
+pub fn cleared(text: &str) -> String {
     let clear = |line: &str| without_tickets(&without_passwords(&without_values(line)));
     without_keys(text).split_inclusive('\n').map(clear).collect()
 }
@@ -197,5 +197,5 @@ fn is_ticket(word: &str) -> bool {
 }
 
 #[cfg(test)]
-#[path = "secrets_test.rs"]
+#[path = "redaction_test.rs"]
 mod tests;
