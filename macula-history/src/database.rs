@@ -127,7 +127,13 @@ impl Database {
                         parts.extend([second, first]);
                         continue;
                     }
-                    Rejections { lines: 1, reason }
+                    let series: String = part
+                        .concat()
+                        .chars()
+                        .take_while(|it| !it.is_control())
+                        .take(REASON_CHARS_MAX)
+                        .collect();
+                    Rejections { lines: 1, reason: format!("{reason}, for `{series}`") }
                 }
             };
             rejections = Rejections { lines: rejections.lines + found.lines, reason: found.reason };

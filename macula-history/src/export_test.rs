@@ -123,7 +123,8 @@ async fn a_refused_line_blocks_nothing_and_a_restart_repeats_no_settled_one() {
     until(|| Progress::load(&rig.path()).position == 4).await;
     let Progress { exported, rejected, missed, .. } = Progress::load(&rig.path());
     assert_eq!((exported, rejected, missed), (3, 1, 0));
-    assert_eq!(rig.status.lock().recent_rejection(), Some("wrong type"));
+    let reason = "wrong type, for `readings,repeat=1,site=van,topic=a bad=1,time_uncertain=true 5000000`";
+    assert_eq!(rig.status.lock().recent_rejection(), Some(reason));
 
     drop(export);
     rig.append(&["1"]).await;

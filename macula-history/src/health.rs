@@ -71,7 +71,7 @@ pub(crate) fn of_log(usage: &LogUsage, has_sites: bool, now: UnixMillis) -> Vec<
         findings.push(Finding::warning(
             HISTORY_CHECK,
             format!("site {site} fills its share of log {name}, which therefore holds only {holds} of its entries"),
-            format!("look for a busy device with `macula_ctl history {site} --since 1m`, or raise the limit with `macula_ctl log retain`"),
+            format!("look for a busy device with `macula_ctl history {site} --log {name} --since 1m`, or raise the limit with `macula_ctl log retain`"),
         ));
     }
     findings
@@ -129,7 +129,7 @@ pub(crate) fn of_export(
         let missed = count(progress.missed, "entry was", "entries were");
         findings.push(Finding::warning(
             HISTORY_CHECK,
-            format!("{missed} deleted before the export"),
+            format!("up to {missed} deleted before the export"),
             room_advice,
         ));
     }
@@ -137,14 +137,20 @@ pub(crate) fn of_export(
         findings.push(Finding::warning(
             HISTORY_CHECK,
             format!("the database has refused {}, the last with: {reason}", count(progress.rejected, "reading", "readings")),
-            "the log still has them; give a member the same type in all payloads. This warning ends a day after the last refusal",
+            "the log still has them; see whether another program writes to the measurement. This warning ends a day after the last refusal",
         ));
     }
     findings
 }
 
-/// Returns the number of offsets that follow `position`.
+/// Returns the number of entries from `position` on, which includes some of those in gaps.
 pub(crate) fn lag(usage: &LogUsage, position: u64) -> u64 {
+    let entries =
+        usage.prefix.as_ref().map_or(u64::MAX, |_| usage.sites.iter().map(|site| site.entries).sum());
+    offsets_from(usage, position).min(entries)
+}
+
+fn offsets_from(usage: &LogUsage, position: u64) -> u64 {
     usage.log.next.0.saturating_sub(position.max(usage.log.first.0))
 }
 
@@ -155,7 +161,7 @@ fn is_being_overtaken(usage: &LogUsage, position: u64, now: UnixMillis) -> bool 
     let complete_from =
         usage.sites.iter().filter(|site| site.is_full).map(|site| site.first).fold(log.first.0, u64::max);
     (is_nearly_full(usage) || log.retention.age.is_some_and(is_old))
-        && lag(usage, position) > log.next.0.saturating_sub(complete_from) / 4 * 3
+        && offsets_from(usage, position) > log.next.0.saturating_sub(complete_from) / 4 * 3
 }
 
 #[cfg(test)]

@@ -20,11 +20,13 @@ const NAME_BYTES_MAX: usize = 127;
 /// Minimum number of topics whose latest times are remembered.
 const TOPICS_MIN: usize = 20_000;
 
-/// The names of the tags and of the field that the writer adds, and those that a database reserves.
-const RESERVED: [&str; 12] = [
+/// The names of the tags and of the writer's own fields, and those that a database reserves.
+const RESERVED: [&str; 14] = [
     "site",
     "topic",
     "repeat",
+    "text",
+    "payload_bytes",
     "time_uncertain",
     "time",
     "timestamp",
@@ -35,6 +37,9 @@ const RESERVED: [&str; 12] = [
     "_start",
     "_stop",
 ];
+
+/// The end of the name of each field with a JSON string, and of no other.
+const TEXT_SUFFIX: &str = "_text";
 
 /// Formats the messages of one log, in their order.
 ///
@@ -109,7 +114,7 @@ impl LineWriter {
     }
 }
 
-/// Returns at least one field. A name never has two types, unless JSON members do.
+/// Returns at least one field. A name never has two types, or one device could make a database refuse the others' readings.
 fn fields_of(payload: &[u8]) -> Vec<String> {
     let text =
         str::from_utf8(payload).ok().filter(|text| !text.is_empty() && text.len() <= PAYLOAD_BYTES_MAX);
@@ -127,15 +132,23 @@ fn fields_of(payload: &[u8]) -> Vec<String> {
         }
         _ => text.to_owned(),
     };
-    if let Some(number) = text.trim().parse::<f64>().ok().filter(|number| number.is_finite()) {
-        return vec![format!("value={}", float(number))];
+    let mut fields: Vec<_> =
+        meaning(&text).map(|number| format!("value={}", float(number))).into_iter().collect();
+    fields.extend(number(&text).is_none().then(|| format!("text={}", quote(&text))));
+    fields
+}
+
+fn number(text: &str) -> Option<f64> {
+    text.trim().parse().ok().filter(|number: &f64| number.is_finite())
+}
+
+/// Returns the number that a text spells, or 1 or 0 for the state of a switch.
+fn meaning(text: &str) -> Option<f64> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "on" | "true" => Some(1.0),
+        "off" | "false" => Some(0.0),
+        _ => number(text),
     }
-    let switch = match text.trim().to_ascii_lowercase().as_str() {
-        "on" | "true" => Some("value=1".to_owned()),
-        "off" | "false" => Some("value=0".to_owned()),
-        _ => None,
-    };
-    switch.into_iter().chain([format!("text={}", quote(&text))]).collect()
 }
 
 /// The fields of a JSON payload.
@@ -153,28 +166,38 @@ impl Fields {
         }
         let nested =
             |member: &str| if name.is_empty() { member.to_owned() } else { format!("{name}_{member}") };
-        let value = match value {
-            Value::Null => return Some(()),
+        match value {
+            Value::Null => {}
             Value::Object(members) => {
-                return members.iter().try_for_each(|(member, value)| self.add(&nested(member), value));
+                members.iter().try_for_each(|(member, value)| self.add(&nested(member), value))?;
             }
             Value::Array(items) => {
-                return items
+                items
                     .iter()
                     .enumerate()
-                    .try_for_each(|(index, item)| self.add(&nested(&index.to_string()), item));
+                    .try_for_each(|(index, item)| self.add(&nested(&index.to_string()), item))?;
             }
-            Value::Bool(flag) => flag.to_string(),
+            Value::Bool(flag) => self.push(name, "", &float(u8::from(*flag).into())),
             // A device may write the same member as 21 and as 21.5.
-            Value::Number(number) => float(number.as_f64()?),
-            Value::String(text) => quote(text),
-        };
+            Value::Number(number) => self.push(name, "", &float(number.as_f64()?)),
+            Value::String(text) => {
+                if let Some(number) = meaning(text) {
+                    self.push(name, "", &float(number));
+                }
+                self.push(name, TEXT_SUFFIX, &quote(text));
+            }
+        }
+        (self.written.len() <= FIELDS_MAX).then_some(())
+    }
+
+    fn push(&mut self, name: &str, suffix: &str, value: &str) {
         let mut name = name.to_owned();
-        while name.is_empty() || RESERVED.contains(&name.as_str()) || !self.names.insert(name.clone()) {
+        let is_reserved =
+            |name: &str| name.is_empty() || name.ends_with(TEXT_SUFFIX) || RESERVED.contains(&name);
+        while (suffix.is_empty() && is_reserved(&name)) || !self.names.insert(format!("{name}{suffix}")) {
             name.push('_');
         }
-        self.written.push(format!("{}={value}", escape_name(&name)));
-        (self.written.len() <= FIELDS_MAX).then_some(())
+        self.written.push(format!("{}{suffix}={value}", escape_name(&name)));
     }
 }
 
@@ -189,8 +212,15 @@ fn float(number: f64) -> String {
 /// Escapes a measurement, a tag or the name of a field. Characters without a portable escape are percent-encoded.
 fn escape_name(name: &str) -> String {
     let mut escaped = String::with_capacity(name.len());
-    for character in name.chars() {
+    for (at, character) in name.char_indices() {
         match character {
+            '%' if name
+                .as_bytes()
+                .get(at + 1..at + 3)
+                .is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit)) =>
+            {
+                escaped.push_str("%25");
+            }
             ',' | '=' | ' ' => escaped.extend(['\\', character]),
             '\\' | '"' | '\0'..='\x1f' | '\x7f' => _ = write!(escaped, "%{:02X}", u32::from(character)),
             _ => escaped.push(character),

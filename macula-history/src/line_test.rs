@@ -21,9 +21,11 @@ fn payloads_become_fields() {
         (b"\xff\xd8", "payload_bytes=2i"),
         (b"{}", r#"text="{}""#),
         (b"\xef\xbb\xbf{\"a\":1}", "a=1"),
-        (br#"{"a":{"b":[1,true,null]},"a_b_0":"x"}"#, r#"a_b_0=1,a_b_1=true,a_b_0_="x""#),
+        (br#"{"a":{"b":[1,true,null]},"a_b_0":"x"}"#, r#"a_b_0=1,a_b_1=1,a_b_0_text="x""#),
+        (br#"{"a":"ON","a_text":2,"b":"7","text":3}"#, r#"a=1,a_text="ON",a_text_=2,b=7,b_text="7",text_=3"#),
+        (br#"{"5%":1,"5%5C":2}"#, "5%=1,5%255C=2"),
         (br#"{"":0,"site":1,"time":2}"#, "_=0,site_=1,time_=2"),
-        (br#"{"a b,c=d\\\"\n":"\\\"\nx y=1"}"#, r#"a\ b\,c\=d%5C%22%0A="\\\"\\nx y=1""#),
+        (br#"{"a b,c=d\\\"\n":"\\\"\nx y=1"}"#, r#"a\ b\,c\=d%5C%22%0A_text="\\\"\\nx y=1""#),
     ] {
         assert_eq!(fields_of(payload).join(","), expected);
     }

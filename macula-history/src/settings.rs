@@ -26,11 +26,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Returns `None` if nothing is exported.
+    /// Returns `None` if nothing is exported. An isolated node may be a trial of a restore, which must not reach the real database.
     pub(crate) fn of(config: &Config) -> Option<Self> {
         let history = &config.history;
         Some(Self {
-            url: history.export_url.clone()?,
+            url: history.export_url.clone().filter(|_| !config.node.isolated)?,
             log: history.export_log.clone(),
             prefix: config.scope.prefix.clone(),
             credentials_file: history.credentials_file.clone(),

@@ -1,5 +1,7 @@
 //! Exports a captured log to real databases, which are killed under traffic.
 
+#![allow(clippy::unwrap_used, reason = "tests")]
+
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -38,8 +40,12 @@ fn free_port() -> u16 {
 }
 
 fn post(port: u16, path: &str) -> Option<String> {
+    post_lines(port, path, "")
+}
+
+fn post_lines(port: u16, path: &str, lines: &str) -> Option<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    write!(stream, "POST {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n").ok()?;
+    write!(stream, "POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{lines}", lines.len()).ok()?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     Some(answer.split_once("\r\n\r\n")?.1.to_owned())
@@ -80,6 +86,13 @@ async fn export_through_crashes(
         let mut entries: Vec<_> =
             readings.iter().map(|(at, n)| entry(*at, format!(r#"{{"n":{n},"kind":1}}"#))).collect();
         if round == 39 {
+            // Another program has given a field another type.
+            let foreign = format!("readings foreign=\"text\" {an_hour_ago}000000");
+            until("the database takes a line", || {
+                post_lines(port, "/write?db=readings", &foreign).filter(String::is_empty)
+            })
+            .await;
+            entries.insert(0, entry(an_hour_ago + 5_000, r#"{"foreign":1}"#.into()));
             entries.insert(0, entry(an_hour_ago - 1, r#"{"kind":"text"}"#.into()));
             entries.insert(0, entry(an_hour_ago - 2, AWKWARD.into()));
         }

@@ -91,8 +91,8 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         named: Named,
         /// Name of the site, which may be retired
-        #[arg(value_parser = text)]
-        site: String,
+        #[arg(value_name = "SITE", value_parser = text)]
+        of: String,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

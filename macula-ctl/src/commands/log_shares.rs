@@ -2,7 +2,7 @@
 
 use hyper::Method;
 use macula::pubsub::UnixMillis;
-use macula_console::api::{Log, LogUsage, SiteShare, format_time};
+use macula_console::api::{Log, LogUsage, Site, SiteShare, format_time};
 use serde::Serialize;
 use serde_json::json;
 
@@ -92,6 +92,16 @@ pub(super) async fn delete_site(
             message: format!("log {name} has no entries of site {site}"),
             hint,
         });
+    }
+    let listed: Vec<Site> = client.get("/v1/sites?cached=true").await.unwrap_or_default();
+    if after
+        .sites
+        .iter()
+        .any(|left| !left.site.is_empty() && listed.iter().all(|it| it.scope.as_ref() != Some(&left.site)))
+    {
+        output::say(&format!(
+            "note: a retired site's earlier names are deleted separately; see `macula_ctl log sites {name}`"
+        ));
     }
     output::done(&json!({ "deleted": deleted }), &format!("deleted {}", count(deleted, "entry")))
 }

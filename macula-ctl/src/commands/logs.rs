@@ -26,14 +26,15 @@ use crate::{signals, spelling};
 /// Number of deleted entries from which `log retain` asks for confirmation.
 const CONFIRM_ENTRIES: u64 = 100;
 
+/// Number of gaps that are pointed out. A log that is shared by site may have thousands.
+const GAP_NOTES_MAX: u64 = 5;
+
 pub(crate) async fn log(client: &Client, command: LogCommand) -> Result<(), CliError> {
     match command {
         LogCommand::List(scope) => log_shares::list(client, &scope, all(client, &scope).await?).await,
         LogCommand::Share { named, yes } => log_shares::share(client, &named, yes).await,
         LogCommand::Sites(named) => log_shares::sites(client, &named).await,
-        LogCommand::DeleteSite { named, site, yes } => {
-            log_shares::delete_site(client, &named, &site, yes).await
-        }
+        LogCommand::DeleteSite { named, of, yes } => log_shares::delete_site(client, &named, &of, yes).await,
         LogCommand::Append { named, token, entries } => append::run(client, named, token, entries).await,
         LogCommand::Read { named, from, count } => read(client, &named, from, count).await,
         LogCommand::History(args) => history::print(client, &args).await,
@@ -99,12 +100,17 @@ struct Entry {
 
 impl Entry {
     /// Wraps `entry` and advances the expected offset `next`. Prints a note if entries were skipped.
-    fn after(next: &mut Option<u64>, mut entry: LogEntry) -> Self {
+    fn after(next: &mut Option<u64>, gaps: &mut u64, mut entry: LogEntry) -> Self {
         spelling::apply_to_entry(&mut entry);
         let expected = next.replace(entry.offset + 1).unwrap_or(entry.offset);
         let skipped = entry.offset.checked_sub(expected).filter(|skipped| *skipped > 0);
         if let Some(skipped) = skipped {
-            output::say(&format!("deleted from offset {expected} on: {}", count(skipped, "entry")));
+            *gaps += 1;
+            if *gaps <= GAP_NOTES_MAX {
+                let end =
+                    if *gaps == GAP_NOTES_MAX { "; only `--output json` shows further gaps" } else { "" };
+                output::say(&format!("deleted from offset {expected} on: {}{end}", count(skipped, "entry")));
+            }
         }
         Self { entry, skipped }
     }
@@ -116,6 +122,7 @@ async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> 
     let mut left = count.unwrap_or(u64::MAX);
     let mut printed = output::Pages::default();
     let mut end = None;
+    let mut gaps = 0;
     loop {
         let at = next.unwrap_or(from);
         let mut entries = page(client, named, at).await?;
@@ -133,7 +140,8 @@ async fn read(client: &Client, named: &Named, from: u64, count: Option<u64>) -> 
         }
         entries.truncate(usize::try_from(left).unwrap_or(usize::MAX));
         left -= entries.len() as u64;
-        let entries: Vec<_> = entries.into_iter().map(|entry| Entry::after(&mut next, entry)).collect();
+        let entries: Vec<_> =
+            entries.into_iter().map(|entry| Entry::after(&mut next, &mut gaps, entry)).collect();
         printed.add(&entries)?;
     }
 }
@@ -143,13 +151,14 @@ async fn tail(client: &Client, named: &Named, from: u64) -> Result<(), CliError>
     let mut entries = client.lines(&format!("/v1/logs/tail?{}&from={from}", named.query())).await?;
     let mut stop_or_stdout_closed = pin!(signals::stop_or_stdout_closed());
     let mut next = Some(from);
+    let mut gaps = 0;
     loop {
         let line = tokio::select! {
             line = await_with_notice(client, None, entries.next::<TailLine>()) => line?.ok_or_else(CliError::stopped)?,
             outcome = &mut stop_or_stdout_closed => return outcome,
         };
         let entry = match line {
-            TailLine::Entry(entry) => Entry::after(&mut next, entry),
+            TailLine::Entry(entry) => Entry::after(&mut next, &mut gaps, entry),
             TailLine::Rewound { rewound } => {
                 next = None;
                 output::say(&rewound);

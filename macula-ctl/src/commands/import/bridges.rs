@@ -132,7 +132,7 @@ impl Bridge<'_> {
         if let Some(is_clean) = is_clean {
             self.table.set("clean_session", is_clean);
         }
-        self.convert_topics(Some(queues).filter(|_| !is_locally_clean), conversion)?;
+        self.convert_topics((!is_locally_clean).then_some(queues), conversion)?;
         conversion.note_rest(&self.section);
         Ok(BridgeTable {
             text: format!("[bridge.{}]\n{}", self.name, self.table),
