@@ -3,9 +3,6 @@
 //! The values of a scope are accepted with any time, because each writer is expected to hold the previous one. A restored
 //! server does not, and a site that returns with the forgotten value would undo the writes since the restore.
 
-use std::collections::HashSet;
-use std::hash::BuildHasher as _;
-
 use macula_proto::{Name, Realm};
 use macula_transport::Transport;
 
@@ -13,25 +10,6 @@ use crate::actor::Actor;
 use crate::message::Message;
 use crate::register::Register;
 use crate::service::{RealmState, SharedState};
-
-/// Maximum number of registers that are recorded.
-const REGISTERS_MAX: usize = 16_384;
-
-/// The sealed registers that this node has written since its start, by the hashes of their names.
-#[derive(Default)]
-pub(crate) struct WrittenRegisters(HashSet<u64>);
-
-impl WrittenRegisters {
-    fn insert(&mut self, realm: &Realm, name: &Name) {
-        if self.0.len() < REGISTERS_MAX {
-            self.0.insert(self.0.hasher().hash_one((realm, name)));
-        }
-    }
-
-    fn contains(&self, realm: &Realm, name: &Name) -> bool {
-        self.0.contains(&self.0.hasher().hash_one((realm, name)))
-    }
-}
 
 impl<T: Transport> SharedState<T> {
     /// Records a local write. The nodes of a scope date theirs in `scope/dating.rs` instead.

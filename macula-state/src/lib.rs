@@ -92,6 +92,7 @@ pub mod volunteers;
 mod wall_clock;
 mod watch;
 mod write_acks;
+mod written_registers;
 
 pub use blob_store::BlobRef;
 pub use boundary::ScopeBoundary;

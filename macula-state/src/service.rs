@@ -32,12 +32,12 @@ use super::sealed::Proofs;
 use super::store::StateStore;
 use crate::content::{Content, Kind};
 use crate::error::{HandoverCause, HandoverError, Result, StateError};
-use crate::forgotten_writes::WrittenRegisters;
 use crate::mesh_time::MeshTime;
 use crate::now::Now;
 use crate::scope_link::ScopeLink;
 use crate::selection::Selection;
 use crate::site_shares::SiteShares;
+use crate::written_registers::WrittenRegisters;
 
 /// How long opening an object waits for its replicas.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -29,19 +29,21 @@ pub(super) async fn observe(world: Rc<World>) {
     let mut sites: Vec<Observation> = Vec::new();
     let mut checks: Vec<Vec<HealthCheck>> = Vec::new();
     let mut statuses = Vec::new();
-    for round in 0.. {
+    for round in 0..u32::MAX {
         sleep(INTERVAL).await;
-        let boards = world.boards();
-        if round % HEALTH_EVERY == 0 {
-            checks.clear();
-            for host in boards.iter().chain([&world.server]) {
-                checks.push(failed_checks(host).await);
-            }
-        }
+        let previous = statuses.clone();
         match world.server.node() {
             Some(node) if round % STATUSES_EVERY == 0 => statuses = node.operator().site_statuses(),
             Some(_) => {}
             None => statuses.clear(),
+        }
+        let boards = world.boards();
+        checks.resize(boards.len() + 1, Vec::new());
+        // A status may follow its problem at once.
+        if round % HEALTH_EVERY == 0 || statuses != previous {
+            for (host, checks) in boards.iter().chain([&world.server]).zip(&mut checks) {
+                update_checks(&world, host, checks).await;
+            }
         }
         let next: Vec<_> = boards
             .iter()
@@ -55,7 +57,6 @@ pub(super) async fn observe(world: Rc<World>) {
         sites = next;
         server = next_server;
         if let Err(Violation { kind, text }) = alerts.observe(now(), &server, &sites) {
-            world.note(&format!("failed checks, by site and then at the server: {checks:#?}"));
             world.fail(kind, &text);
         }
         world.has_pending_alert.set(alerts.is_pending(&server, &sites));
@@ -112,9 +113,14 @@ fn can_connect(node: &Node) -> bool {
     operator.mesh().scope_of(&node.node_id()).is_some() && !alpn.contains(HARMFUL_ALPN)
 }
 
-async fn failed_checks(host: &Host) -> Vec<HealthCheck> {
+/// Replaces `failed` with the checks that warn or fail at `host`.
+async fn update_checks(world: &World, host: &Host, failed: &mut Vec<HealthCheck>) {
     let report = host.run(|node, _| async move { node.operator().health_report().await }).await;
-    report.into_iter().flat_map(|it| it.checks).filter(|check| check.verdict != Verdict::Ok).collect()
+    let checks = report.into_iter().flat_map(|it| it.checks).filter(|check| check.verdict != Verdict::Ok);
+    let earlier = std::mem::replace(failed, checks.collect());
+    for check in failed.iter().filter(|check| earlier.iter().all(|it| it.name != check.name)) {
+        world.note(&format!("{} fails the check `{}`: {}", host.name, check.name, check.message));
+    }
 }
 
 /// Returns the problems that outlast their faults, because a node keeps a record of them. No other check counts as one.
