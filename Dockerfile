@@ -2,7 +2,7 @@
 
 # The compiler runs natively and cross-compiles, which is much faster than emulating it. Older versions of buildah leave
 # the platform arguments empty, and build for their own machine.
-FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.94-slim-bookworm AS build
+FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.100-slim-bookworm AS build
 ARG TARGETARCH
 ARG TARGETVARIANT
 RUN set -eu; \

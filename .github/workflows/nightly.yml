@@ -89,7 +89,4 @@ jobs:
       - name: Install cargo-semver-checks, which may need a newer compiler than Macula
         run: cargo install --locked cargo-semver-checks
       - uses: ./.github/actions/rust
-        with:
-          # The highest `rust-version` of any release.
-          version: "1.95"
       - run: cargo xtask compat

@@ -3,7 +3,7 @@ export type Options = {
     user?: string;
     password?: string;
     /**
-     * WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+     * WebSocket implementation, such as that of the `ws` package; defaults to the global one
      */
     WebSocket?: new (address: URL) => {
         readyState: number;
@@ -168,7 +168,7 @@ export type Interest = {
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation, such as that of the `ws` package; defaults to the global one
  * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**

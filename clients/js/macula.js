@@ -78,7 +78,7 @@ const REPLACED = 4001;
  * @typedef {object} Options
  * @property {string} [user]
  * @property {string} [password]
- * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation; before Node.js 22, pass the one from the `ws` package
+ * @property {new (address: URL) => {readyState: number, send(text: string): void, close(): void}} [WebSocket] WebSocket implementation, such as that of the `ws` package; defaults to the global one
  * @property {(gap: Gap) => unknown} [onGap] called when listeners may have missed messages; logs a warning by default
  */
 /**

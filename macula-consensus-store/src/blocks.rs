@@ -27,10 +27,12 @@ type RowKey = (u128, u128, &'static str, u64, u32);
 /// Group, log and site.
 type SiteKey = (u128, u128, &'static str);
 
+/// The number of entries and the disk space of a site's rows.
+type SiteTotal = (u64, u64);
+
 const ROWS: TableDefinition<'static, RowKey, &'static [u8]> = TableDefinition::new("block_rows");
 
-/// The number of entries and the disk space of each site's rows.
-const SITES: TableDefinition<'static, SiteKey, (u64, u64)> = TableDefinition::new("block_sites");
+const SITES: TableDefinition<'static, SiteKey, SiteTotal> = TableDefinition::new("block_sites");
 
 /// The end of each log's last block. All of its uncompressed entries follow.
 const ENDS: TableDefinition<'static, (u128, u128), u64> = TableDefinition::new("block_ends");

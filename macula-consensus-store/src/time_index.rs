@@ -111,7 +111,7 @@ impl TimeIndex {
     /// Returns an empty index, with which everything is searched, if `packed` is invalid.
     pub fn unpack(packed: &[u8]) -> Self {
         let block = |mut it: &[u8]| Block { end: it.get_u64(), earliest: it.get_u64(), latest: it.get_u64() };
-        let blocks: Vec<Block> = packed.chunks_exact(BLOCK_BYTES).map(block).collect();
+        let blocks: Vec<Block> = packed.as_chunks::<BLOCK_BYTES>().0.iter().map(|it| block(it)).collect();
         let is_valid = blocks.len() <= BLOCKS_MAX && blocks.is_sorted_by(|one, next| one.end < next.end);
         if is_valid { Self(blocks) } else { Self::default() }
     }

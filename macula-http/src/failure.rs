@@ -251,8 +251,8 @@ impl From<Error> for Failure {
             Error::Closed => (ErrorCode::Closed, None),
             _ => (ErrorCode::Internal, None),
         };
-        let of_policy = Some("`macula_ctl authz explain` shows what a node is allowed to do")
-            .filter(|_| code == ErrorCode::Forbidden && !matches!(error, Error::Mesh(_)));
+        let of_policy = (code == ErrorCode::Forbidden && !matches!(error, Error::Mesh(_)))
+            .then_some("`macula_ctl authz explain` shows what a node is allowed to do");
         let hint = hint.or(of_policy);
         let mut message = match &error {
             Error::Name(_)

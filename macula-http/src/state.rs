@@ -58,7 +58,7 @@ pub async fn read(node: &Node, location: StateLocation) -> Result<Replicated<Jso
     let view = target.shared.view_in(&target.fields);
     let bytes = size(&view);
     // The value may have expired since the lookup.
-    let content = Some(view).filter(|_| target.exists).and_then(content);
+    let content = target.exists.then_some(view).and_then(content);
     let content = content.ok_or_else(|| match is_complete {
         true => missing(&location),
         false => missing(&location).hint(Some(UNCONFIRMED_HINT)),

@@ -148,7 +148,7 @@ impl Accepted {
         hub: &Arc<Hub>,
         request: LinkRequest,
         arrival: IncomingConnection,
-    ) -> Result<(), (Wire, String)> {
+    ) -> Result<(), (Box<Wire>, String)> {
         let _changing = self.changing.lock().await;
         // Delete obsolete queues first, so that a user who was removed and re-added does not inherit the old queue.
         self.delete_obsolete_locked(hub).await;
@@ -166,13 +166,16 @@ impl Accepted {
                 Ok(()) => return Ok(()),
                 Err(TrySendError::Closed(arrival)) => arrival,
                 Err(TrySendError::Full(arrival)) => {
-                    return Err((arrival.wire, "another connection of this link is being accepted".into()));
+                    return Err((
+                        Box::new(arrival.wire),
+                        "another connection of this link is being accepted".into(),
+                    ));
                 }
             },
         };
         let user = arrival.client.user().clone();
         if let Err(why) = self.make_room(hub, &name, &user).await {
-            return Err((arrival.wire, why));
+            return Err((Box::new(arrival.wire), why));
         }
         let is_transient = arrival.hello.link_id == 0;
         let status = Arc::new(Status::new(&user, arrival.client.from.to_string()));
@@ -195,7 +198,7 @@ impl Accepted {
                 tokio::spawn(boxed(serve(end, arrival, arriving)));
                 Ok(())
             }
-            Err(error) => Err((arrival.wire, format!("the remote node refused the link: {error}"))),
+            Err(error) => Err((Box::new(arrival.wire), format!("the remote node refused the link: {error}"))),
         }
     }
 

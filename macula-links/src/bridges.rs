@@ -125,9 +125,7 @@ impl RunningBridge {
 async fn maintain(bridge: Arc<Bridge>, context: Arc<LinkContext>) -> Infallible {
     let end = dial::open(&context).await;
     let is_unreachable = AtomicBool::new(false);
-    let Some(progress) = &context.progress else {
-        return stay_connected(&bridge, end, &is_unreachable).await;
-    };
+    let Some(progress) = &context.progress else { stay_connected(&bridge, end, &is_unreachable).await };
     let failover = Failover::open(&bridge, context.clone(), progress.clone());
     let (role, roles) = watch::channel(Role::Undecided);
     tokio::select! {

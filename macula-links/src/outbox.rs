@@ -317,7 +317,7 @@ impl Outbox {
         let sent = self.sent.values_mut().map(|sent| &mut sent.original);
         sent.chain(&mut self.waiting).filter(|held| !held.is_stored).for_each(|held| held.message.decline());
         if self.is_durable() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         loop {
             let mut fetched = self.source.fetch().await;

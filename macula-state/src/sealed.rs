@@ -369,7 +369,7 @@ impl<T: Transport> SharedState<T> {
                 value = MutexGuard::unlocked(&mut replica, || sealed.sign(&value)).unwrap_or(value);
             }
             let change = written.to_change(value);
-            let copies = Some(durability).filter(|_| !(has_disk && replica.watch.holds(&id)));
+            let copies = (!(has_disk && replica.watch.holds(&id))).then_some(durability);
             let write = replica.put(self.inner.now(), &id, &change, copies)?;
             if is_synced {
                 replica.saves.want_sync(write.save);

@@ -7,7 +7,7 @@ use macula_proto::{AllowAll, Forbidden, Frame, UnixMillis};
 use macula_storage::disk::Disk;
 use macula_testkit::RunningNode;
 use macula_transport::memory::{Faults, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
-use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock, Transport as _};
+use macula_transport::{Inbound, LaneId, PeerEvent, TokioClock};
 use tokio::time::{Instant, sleep};
 
 use super::*;

@@ -61,7 +61,7 @@ impl Registry {
             when_full: ledger.when_full(reader),
             parked: self.parked(destination),
             moved_to: destination.successor.as_ref().and_then(|_| Some(destination.target()?.0)),
-            age: Some(age).filter(|_| reader.queued_messages() > 0),
+            age: (reader.queued_messages() > 0).then_some(age),
             dropped: progress.dropped,
             is_full: !destination.is_closed && ledger.refusal(reader).is_some(),
             is_active: self.context.is_active(id, reader),

@@ -51,7 +51,7 @@ impl Maintenance<'_> {
         let mut generation = None;
         let mut visibility = gossip.visibility().generation();
         let mut next_metrics_tick = 0;
-        for tick in 1_u64.. {
+        for tick in 1..u64::MAX {
             // A node without peers cannot distinguish their absence from its own loss of connectivity.
             let has_peers = gossip.has_peers();
             gossip.spread_later(self.registry.remove_readers(&self.expire(has_peers)));

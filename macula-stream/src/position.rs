@@ -89,7 +89,7 @@ impl OutboxPosition {
         let run = encoded.try_get_u64().ok()?;
         let sequence = encoded.try_get_u64().ok()?;
         let is_truncated = encoded.try_get_u8().ok()? != 0;
-        let listed = encoded.chunks_exact(16).find_map(|entry| entry.strip_prefix(prefix(proxy)));
+        let listed = encoded.as_chunks::<16>().0.iter().find_map(|entry| entry.strip_prefix(prefix(proxy)));
         let copy = match listed {
             Some(mut ordinal) => DurableCopy::Queued(ordinal.get_u64()),
             None if is_truncated => DurableCopy::Unlisted,

@@ -60,7 +60,8 @@ impl SeriesLink {
 
     /// Decodes a list of series.
     pub fn decode(list: &[u8]) -> impl Iterator<Item = Self> {
-        let items = list.chunks_exact(SERIES_BYTES).take(SERIES_MAX);
+        let items =
+            list.as_chunks::<SERIES_BYTES>().0.iter().take(SERIES_MAX).map(<[u8; SERIES_BYTES]>::as_slice);
         items.map(|mut item| Self { id: item.get_u32(), distance: item.get_u32() })
     }
 }

@@ -155,7 +155,7 @@ impl UnclaimedQueues {
 
     /// Records time that this node has spent with peers.
     pub(crate) fn age(&self, secs: u64) {
-        let _ = self.collection_secs.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(secs));
+        let _ = self.collection_secs.try_update(Relaxed, Relaxed, |left| left.checked_sub(secs));
     }
 
     /// Counts the messages on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.

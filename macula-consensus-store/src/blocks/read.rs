@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::row::Row;
-use super::{ENDS, ROWS, RowKey, SITES, SiteKey};
+use super::{ENDS, ROWS, RowKey, SITES, SiteKey, SiteTotal};
 use crate::memtable::{EntryResult, LogKey};
 use crate::shares::topic_of;
 use crate::{StoreError, failure, found};
@@ -86,7 +86,7 @@ impl BlockCache {
 pub struct PackedLog {
     key: LogKey,
     rows: ReadOnlyTable<RowKey, &'static [u8]>,
-    sites: ReadOnlyTable<SiteKey, (u64, u64)>,
+    sites: ReadOnlyTable<SiteKey, SiteTotal>,
     cache: Arc<BlockCache>,
     end: u64,
     /// Whether the memtable replaces some of the entries, as it can after a recovery.
@@ -170,7 +170,7 @@ impl PackedLog {
     }
 
     /// Returns each site with the number of its entries and their disk space.
-    pub(crate) fn totals(&self) -> Result<Vec<(String, (u64, u64))>, StoreError> {
+    pub(crate) fn totals(&self) -> Result<Vec<(String, SiteTotal)>, StoreError> {
         site_totals(&self.sites, self.key)
     }
 
@@ -211,9 +211,9 @@ pub(super) fn rows_after<'a, T: ReadableTable<RowKey, &'static [u8]>>(
 }
 
 pub(super) fn site_totals(
-    sites: &impl ReadableTable<SiteKey, (u64, u64)>,
+    sites: &impl ReadableTable<SiteKey, SiteTotal>,
     key: LogKey,
-) -> Result<Vec<(String, (u64, u64))>, StoreError> {
+) -> Result<Vec<(String, SiteTotal)>, StoreError> {
     let mut totals = Vec::new();
     for item in sites.range((key.group.0, key.log, "")..(key.group.0, key.log + 1, "")).map_err(failure)? {
         let (site, total) = item.map_err(failure)?;
@@ -223,7 +223,7 @@ pub(super) fn site_totals(
 }
 
 pub(super) fn site_names(
-    sites: &impl ReadableTable<SiteKey, (u64, u64)>,
+    sites: &impl ReadableTable<SiteKey, SiteTotal>,
     key: LogKey,
 ) -> Result<Vec<String>, StoreError> {
     Ok(site_totals(sites, key)?.into_iter().map(|(site, _)| site).collect())

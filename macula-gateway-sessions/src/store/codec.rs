@@ -45,7 +45,7 @@ pub(crate) fn read_queued(
     let flags = bytes.try_get_u8().ok()?;
     let qos = bytes.try_get_u8().ok()?;
     let message = bytes.try_get_u64_le().ok()?;
-    let identifiers = bytes.chunks_exact(4).map(|mut identifier| identifier.get_u32_le()).collect();
+    let identifiers = bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
     let delivery = Delivery {
         number,
         message: message_of(message)?,

@@ -379,7 +379,7 @@ impl ClientConnection {
                 let version = self.machine.version;
                 self.begin(async move {
                     let (reason, why) = publish(&hub, &client, version, outgoing).await;
-                    let turn = Some(turn).filter(|_| reason == Reason::ServerBusy);
+                    let turn = (reason == Reason::ServerBusy).then_some(turn);
                     // This must be recorded before the client is acknowledged.
                     if let Some(exchange) = exchange.filter(|_| !reason.is_error()) {
                         session.upgrade().iter().for_each(|session| session.published(&exchange));

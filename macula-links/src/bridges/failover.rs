@@ -193,7 +193,7 @@ impl Failover {
             // A node that is leaving loses its members, which is no reason to take over.
             if node.operator().is_shutting_down() {
                 self.save().await;
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             let decided = self.election.decide(node.node_id(), round);
             let activity = if is_unreachable.load(Relaxed) { Activity::Unreachable } else { self.activity() };

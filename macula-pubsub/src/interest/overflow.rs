@@ -70,7 +70,8 @@ struct Shape(u32);
 /// Returns the keys of the pages that `record` refers to and that may have subscriptions to `topic`.
 pub(super) fn resolved_at(realm: &Realm, topic: &Name, record: &wire::Interest) -> Vec<Key> {
     let mut keys = Vec::new();
-    for mut entry in record.overflow.chunks_exact(ENTRY_BYTES).take(SHAPES_MAX + 1) {
+    for entry in record.overflow.as_chunks::<ENTRY_BYTES>().0.iter().take(SHAPES_MAX + 1) {
+        let mut entry = entry.as_slice();
         let shape = Shape(entry.get_u32());
         let pages = entry.get_u16().min(PAGES_MAX);
         if let Some(template) = shape.template(topic.as_str()) {

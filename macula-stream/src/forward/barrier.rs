@@ -191,7 +191,8 @@ impl Barriers {
     /// Sets a barrier for each of another node's [marks](Self::outbox_marks).
     pub(crate) fn follow_marks(&self, encoded: &[u8]) {
         let mut ledger = self.context.store.ledger();
-        for mut item in encoded.chunks_exact(8 + MARK_BYTES) {
+        for item in encoded.as_chunks::<{ 8 + MARK_BYTES }>().0 {
+            let mut item = item.as_slice();
             let subscription = item.get_u64();
             let Some(mark) = Mark::decode(item).filter(|mark| mark.publisher != self.context.me) else {
                 continue;
@@ -242,7 +243,8 @@ impl Barriers {
 
     /// Waits until a local reader has reached the marks with which `from` opened a stream, or until they time out.
     pub(super) async fn reach_marks(&self, reader: ReaderId, from: NodeId, encoded: &[u8]) {
-        let marks = encoded.chunks_exact(MARK_BYTES).take(MARKS_MAX).filter_map(Mark::decode);
+        let marks =
+            encoded.as_chunks::<MARK_BYTES>().0.iter().take(MARKS_MAX).filter_map(|it| Mark::decode(it));
         // Start all timeouts now, so that they do not add up.
         marks.clone().for_each(|mark| _ = self.awaited_for(reader, mark));
         for mark in marks {

@@ -553,5 +553,6 @@ fn versions(digest: &Frame) -> Result<Versions, SessionError> {
     if digest.kind() != FrameKind::DURABLE_DIGEST {
         return Err(SessionError::Protocol);
     }
-    Ok(digest.payload().chunks_exact(16).map(|mut pair| (pair.get_u64(), pair.get_u64())).collect())
+    let pairs = digest.payload().as_chunks::<16>().0.iter().map(<[u8; 16]>::as_slice);
+    Ok(pairs.map(|mut pair| (pair.get_u64(), pair.get_u64())).collect())
 }

@@ -122,7 +122,7 @@ impl CertificateManager {
         absent.retain(|issuer| !self.hooks.is_member(&issuer.id));
         plan.observe(now, absent.len() < known);
         // Without an uplink, a routine request only costs traffic. Its return brings a hint if one is needed.
-        if !plan.is_due(now, Some(interval).filter(|_| !self.hooks.is_cut_off())) {
+        if !plan.is_due(now, (!self.hooks.is_cut_off()).then_some(interval)) {
             return false;
         }
         let is_unanswered = |outcome: &Result<bool, MeshError>| {

@@ -89,7 +89,7 @@ fn only_a_change_that_takes_no_right_away_is_saved_late() {
     ] {
         notices.iter().for_each(|notice| assert_eq!(table.accept(NOW, notice), Ok(true)));
         assert_eq!([table.take_gossip_urgency(), table.take_gossip_urgency()], [Some(urgency), None]);
-        assert_eq!(table.take_additions(), Some(notices).filter(|_| urgency < Urgency::Urgent));
+        assert_eq!(table.take_additions(), (urgency < Urgency::Urgent).then_some(notices));
     }
 }
 

@@ -333,7 +333,7 @@ impl NodeGate {
 
     /// Checks the certificate and the policy, but not the application's gate.
     fn evaluate(&self, peer: NodeId, realm: &Realm, query: Query<'_>) -> Result<(), DeniedBy> {
-        let roles = self.roles(&peer, Some(realm).filter(|_| query != Query::Announce))?;
+        let roles = self.roles(&peer, (query != Query::Announce).then_some(realm))?;
         if let Query::Admin(request) = query {
             return self.authorize(peer, realm, request).map_err(|refusal| match refusal {
                 AdminRefusal::NoRight(_) => DeniedBy::Policy,

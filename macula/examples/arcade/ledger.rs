@@ -100,7 +100,7 @@ impl Ledger {
 
     /// Pairs up the waiting players in order of arrival.
     pub(crate) fn pairs(&self) -> Vec<[String; 2]> {
-        self.waiting.chunks_exact(2).map(|pair| [pair[0].clone(), pair[1].clone()]).collect()
+        self.waiting.as_chunks().0.to_vec()
     }
 }
 

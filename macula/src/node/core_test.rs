@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use macula_dht::KademliaConfig;
 use macula_membership::Member;
-use macula_proto::{AllowAll, Capabilities, Name, NodeId, Realm, SecretKey, Signer as _, UnixMillis};
+use macula_proto::{AllowAll, Capabilities, Name, NodeId, Realm, SecretKey, UnixMillis};
 use macula_pubsub::{Payload, PublishOptions, Published, SubscribeOptions, Subscription};
 use macula_rpc::{
     Call, CallError, CallRequest, HandlerError, Procedures, RegisterOptions, Registration, Reply, Strategy,

@@ -10,7 +10,7 @@ use crate::web;
 pub(super) const WASM_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Version of the fallback toolchain. conda-forge has no WebAssembly library for later ones.
-const CONDA_RUST_VERSION: &str = "1.94.0";
+const CONDA_RUST_VERSION: &str = "1.96.0";
 
 pub(super) struct WasmToolchain {
     toolchain: Toolchain,

@@ -207,7 +207,7 @@ async fn use_lock<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u6
     let lock = worker.service.lock(&Realm::default(), name).expect("the default realm exists");
     let note =
         |time, what| worker.record.write(Line::Lock(Event { process, time, key: LOCK.to_owned(), what }));
-    for turn in 0.. {
+    for turn in 0..u64::MAX {
         let client = worker.unique(task, turn);
         let shared = rng.random_bool(0.3);
         let tries = rng.random_bool(0.2);
@@ -248,7 +248,7 @@ async fn append<T: Transport, S: LogStore>(worker: Arc<Worker<T, S>>, task: u64,
     let mut rng = worker.rng(task);
     let process = worker.process(task);
     let log = worker.log(name);
-    for count in 0.. {
+    for count in 0..u64::MAX {
         let value = worker.unique(task, count);
         worker.record.log(process, name, Outcome::Invoke(LogCall::Append(value)));
         let outcome = match log.append(value.to_string()).await {

@@ -52,7 +52,7 @@ pub(super) async fn export(
             newest_first.push(saved);
         }
     };
-    let mut next = Some(SpillOffset::MAX).filter(|_| !session.state.lock().spill.is_empty());
+    let mut next = (!session.state.lock().spill.is_empty()).then_some(SpillOffset::MAX);
     while let Some(before) = next {
         let page = session.spill_page(before).await?;
         next = page.page_start;

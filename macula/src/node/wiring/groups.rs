@@ -207,7 +207,7 @@ impl Groups {
             }
         })?;
         let state = self.state.clone();
-        let role = Some(self.role.clone()).filter(|_| !self.emulates_first_release);
+        let role = (!self.emulates_first_release).then(|| self.role.clone());
         let discovery = discovery.clone();
         supervisor.spawn(task::STATE, move |stop| {
             let state = state.clone();

@@ -62,7 +62,7 @@ impl Flooder {
         let flooder = self.clone();
         Box::pin(async move {
             let lane = flooder.transport.lane(flooder.victim, lane).await.unwrap();
-            for number in 1.. {
+            for number in 1..u64::MAX {
                 lane.send(frame(number)).await.unwrap();
             }
         })
