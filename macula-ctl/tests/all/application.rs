@@ -17,12 +17,8 @@ struct Thermostat {
 
 impl Thermostat {
     fn start(user: &User) -> Self {
-        let test = std::env::current_exe().unwrap();
-        let binary = test.parent().and_then(std::path::Path::parent).unwrap().join("examples/thermostat");
-        let binary = binary.with_extension(std::env::consts::EXE_EXTENSION);
-        assert!(binary.exists(), "{} is not built: `cargo build --examples` first", binary.display());
         let home = user.home();
-        let mut command = Command::new(binary);
+        let mut command = Command::new(macula_testkit::example("thermostat"));
         command.env("HOME", home).env("XDG_RUNTIME_DIR", home.join("run")).stdout(Stdio::piped());
         let mut process = Process::spawn(&mut command).unwrap();
         let mut printed = String::new();

@@ -1,7 +1,6 @@
 //! Runs example programs as child processes, and interacts with them through stdin and stdout.
 
 use std::io::{BufRead, BufReader, Write};
-use std::path::PathBuf;
 use std::process::{ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Instant;
@@ -23,19 +22,10 @@ pub(crate) struct Program {
     port: Option<u16>,
 }
 
-/// Returns the path of an example's binary, relative to the test binary.
-fn binary(example: &str) -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let example = format!("{example}{}", std::env::consts::EXE_SUFFIX);
-    let path = test.parent().and_then(std::path::Path::parent).unwrap().join("examples").join(example);
-    assert!(path.exists(), "{} is missing: run `cargo build --examples` first", path.display());
-    path
-}
-
 impl Program {
     /// Starts an example on an ephemeral loopback port.
     pub(crate) fn start(example: &str, args: &[&str]) -> Self {
-        let mut command = Command::new(binary(example));
+        let mut command = Command::new(macula_testkit::example(example));
         command.args(args).args(["--listen", "127.0.0.1:0"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = Process::spawn(&mut command).unwrap();
         let (input, stdout) = process.take_pipes().unwrap();

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 pub mod blocking;
+mod examples;
 pub mod mqtt;
 pub mod network;
 #[cfg(feature = "tokio")]
@@ -19,6 +20,7 @@ mod scale;
 #[cfg(feature = "tokio")]
 mod wait;
 
+pub use examples::example;
 #[cfg(feature = "tokio")]
 pub use node::RunningNode;
 pub use ports::{reserve_addr, reserve_port};
