@@ -13,7 +13,7 @@
 //! the transport reports that the frames arrive, because the receiver syncs them within a second.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::{NodeId, wire};
@@ -58,6 +58,8 @@ pub(crate) struct AttachedStreams {
     pub(crate) outgoing: Mutex<HashMap<NodeId, Vec<OutgoingStream>>>,
     /// `None` unless pub/sub passes attachments on.
     pub(crate) incoming: Mutex<Option<HashMap<NodeId, Vec<Arc<IncomingStream>>>>>,
+    /// The time of the first arrival, from which receipts are scheduled.
+    pub(crate) epoch: OnceLock<Instant>,
 }
 
 /// The publisher's end of a stream.
@@ -145,10 +147,13 @@ pub(crate) struct PendingReceipt {
 
 impl PendingReceipt {
     /// Extends the `previous` receipt, if there is one, by an arrival.
-    pub(crate) fn after(previous: Option<Self>, arrival: &Arrival) -> Self {
+    ///
+    /// A postponed receipt is due a whole number of seconds after `epoch`, so that those of all sites share their syncs.
+    pub(crate) fn after(previous: Option<Self>, arrival: &Arrival, epoch: Instant) -> Self {
         let now = Instant::now();
+        let latest = epoch + Duration::from_secs((now + RECEIPT_DELAY - epoch).as_secs());
         let (mut senders, due, bytes) =
-            previous.map_or((Vec::new(), now + RECEIPT_DELAY, 0), |it| (it.senders, it.due, it.bytes));
+            previous.map_or((Vec::new(), latest, 0), |it| (it.senders, it.due, it.bytes));
         if due > now {
             senders.clear();
         }

@@ -307,7 +307,8 @@ impl<'a> Receiver<'a> {
                     let delay = transit.measure(Duration::from_millis(arrival.sent_ms), Instant::now());
                     reduce_lifetime(&mut arrival.entry.message, delay);
                 }
-                pending = Some(PendingReceipt::after(pending, &arrival));
+                let epoch = *self.context.attached.epoch.get_or_init(Instant::now);
+                pending = Some(PendingReceipt::after(pending, &arrival, epoch));
                 entries.push(wire::DurableEntry { run: self.open.run, ..arrival.entry });
             }
             if !entries.is_empty() {
