@@ -32,6 +32,9 @@ const PORTS_MAX: usize = 4;
 const ROUNDS: usize = 3;
 const ROUND_INTERVAL: Duration = Duration::from_millis(30);
 
+/// Number of further tests before a node that should be reachable accepts a failure. The tester's uplink may be losing packets.
+const REPEATS: usize = 2;
+
 /// Time to wait for reordered test packets after the response has arrived.
 const REORDERING: Duration = Duration::from_millis(100);
 
@@ -44,6 +47,17 @@ const REPORTED_MOVES: RateLimit = RateLimit::per(3, Duration::from_secs(60));
 impl Paths {
     pub(super) fn distance_to(&self, link: &Link) -> Distance {
         Distance::to(link.real_remote().ip(), &self.advertised_addrs.read().interfaces)
+    }
+
+    /// Runs a test, and repeats it if its failure is surprising.
+    async fn test_with(&self, link: &Arc<Link>, distance: Distance) -> Option<Verdict> {
+        let mut verdict = self.dial_back(link, distance).await?;
+        for _ in 0..REPEATS {
+            if link.path.kind == PathKind::Direct && self.verdicts.lock().is_surprising(&verdict) {
+                verdict = self.dial_back(link, distance).await?;
+            }
+        }
+        Some(verdict)
     }
 
     async fn dial_back(&self, link: &Arc<Link>, distance: Distance) -> Option<Verdict> {
@@ -116,7 +130,7 @@ impl Inner {
         if let Some((distance, link)) = useful.max_by_key(|(distance, _)| *distance) {
             let link = link.clone();
             self.spawn_job(Job::DialBack, move |inner| async move {
-                match inner.paths.dial_back(&link, distance).await {
+                match inner.paths.test_with(&link, distance).await {
                     Some(verdict) => inner.paths.verdicts.lock().record(verdict, inner.config.clock.now()),
                     None => sleep(RETRY_DELAY).await,
                 }

@@ -100,6 +100,16 @@ impl Verdicts {
             && fresh().filter(|verdict| verdict.distance >= distance).count() < TESTERS
     }
 
+    /// Returns whether a test has failed, although this node is public, or is neither known to be private nor behind a NAT.
+    pub(super) fn is_surprising(&self, new: &Verdict) -> bool {
+        let is_expected_to_pass = match self.conclusion().reachability {
+            Reachability::Public => true,
+            Reachability::Private => false,
+            _ => !new.is_translated,
+        };
+        new.confirmed.is_empty() && is_expected_to_pass
+    }
+
     pub(super) fn record(&mut self, new: Verdict, now: Timestamp) {
         let lifetime = self.refresh_after() * 2;
         self.results.retain(|old| {

@@ -59,3 +59,16 @@ fn tests_are_repeated_only_when_old_or_invalid() {
     assert!(wants(&verdicts, Timestamp::ZERO));
     assert_eq!(record(&mut verdicts, 9, Distance::Internet, false), Reachability::Private);
 }
+
+#[test]
+fn a_failure_is_surprising_unless_the_node_is_private_or_newly_behind_a_nat() {
+    let mut verdicts = Verdicts::default();
+    record(&mut verdicts, 1, Distance::Internet, false);
+    let failure = verdicts.results[0].clone();
+    let behind_nat = Verdict { is_translated: true, ..failure.clone() };
+    let surprises = |verdicts: &Verdicts| [&failure, &behind_nat].map(|it| verdicts.is_surprising(it));
+    assert_eq!(surprises(&Verdicts::default()), [true, false]);
+    assert_eq!(surprises(&verdicts), [false, false]);
+    record(&mut verdicts, 1, Distance::Internet, true);
+    assert_eq!(surprises(&verdicts), [true, true]);
+}
