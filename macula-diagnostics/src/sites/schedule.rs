@@ -72,6 +72,9 @@ pub struct Schedule {
     reconnected_at: Option<Instant>,
     /// The time of the next check, while this node is cut off.
     cut_off: Option<Instant>,
+    /// This node's own confirmed health with the time of the last sample, and the time since which it has been worse.
+    own_health: Option<(SiteStatus, Instant)>,
+    own_worse_since: Option<Instant>,
 }
 
 macula_proto::opaque_debug!(Schedule);
@@ -196,6 +199,16 @@ impl Schedule {
         {
             node.next_query = due;
         }
+    }
+
+    /// Records this node's own health, and returns the confirmed one. As for the others, only a lasting problem counts, unless no
+    /// recent sample shows that it is new.
+    pub fn confirm_own_health(&mut self, health: SiteStatus, now: Instant) -> SiteStatus {
+        let recent = self.own_health.filter(|(_, sampled_at)| now < *sampled_at + REPORTED_AFTER);
+        let previous = recent.map_or(health, |(previous, _)| previous);
+        self.own_worse_since = (health > previous).then(|| self.own_worse_since.unwrap_or(now));
+        let is_pending = self.own_worse_since.is_some_and(|since| now < since + CONFIRMATION_DELAY);
+        self.own_health.insert((if is_pending { previous } else { health }, now)).0
     }
 
     /// Ends the grace periods that are over, unless this node is cut off.
@@ -389,5 +402,24 @@ mod tests {
             Some(now + BACKOFF.min),
             "its health has changed during the query"
         );
+    }
+
+    #[test]
+    fn the_monitors_own_problem_counts_once_it_lasts() {
+        use SiteStatus::{Degraded, Healthy};
+        let mut schedule = Schedule::default();
+        let start = Instant::now();
+        let samples = [
+            (0, Healthy),
+            (1, Degraded),
+            (2, Healthy),
+            (3, Degraded),
+            (13, Degraded),
+            (14, Healthy),
+            (99, Degraded),
+        ];
+        let confirmed =
+            samples.map(|(at, health)| schedule.confirm_own_health(health, start + Duration::from_secs(at)));
+        assert_eq!(confirmed, [Healthy, Healthy, Healthy, Healthy, Degraded, Healthy, Degraded]);
     }
 }

@@ -31,7 +31,8 @@ impl Operator<'_> {
         }
         let own_status = query::own_report(self.node).status_of_monitor();
         let now = self.node.inner.sites.now();
-        let monitor = self.node.inner.sites.monitor.lock();
+        let mut monitor = self.node.inner.sites.monitor.lock();
+        let own_status = monitor.schedule.confirm_own_health(own_status, Instant::now());
         let roster = self.node.inner.sites.roster();
         for (name, id) in &monitor.by_name {
             let Some(entry) = roster.entries().get(id) else { continue };
