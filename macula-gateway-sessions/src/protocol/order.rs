@@ -9,25 +9,27 @@ use macula_gateway_clients::message::Routed;
 #[derive(Clone, Copy)]
 pub(crate) struct OrderKey {
     key: u64,
-    /// The publisher's run if the message has passed through its outbox, and otherwise the publisher and the topic.
+    /// The publisher if the message has passed through its outbox, and otherwise its run and the topic.
     source: u64,
+    /// The outbox's run. Each run has its own numbers, and no order among runs is recorded.
+    run: u64,
     number: u64,
 }
 
 impl OrderKey {
     /// The key of a message that cannot be read.
-    pub(crate) const UNKNOWN: Self = Self { key: 0, source: 0, number: 0 };
+    pub(crate) const UNKNOWN: Self = Self { key: 0, source: 0, run: 0, number: 0 };
 
     pub(crate) fn of(message: &Routed) -> Self {
         let Routed { topic, origin, .. } = message;
-        let (source, number) = match message.outbox_position() {
-            Some(position) => (position.source, position.number),
+        let (source, run, number) = match message.outbox_position() {
+            Some(position) => (hash(&[origin.publisher.as_bytes()]), position.source, position.number),
             None => {
                 let epoch = origin.epoch.to_le_bytes();
-                (hash(&[origin.publisher.as_bytes(), &epoch, topic.as_str().as_bytes()]), origin.sequence)
+                (hash(&[origin.publisher.as_bytes(), &epoch, topic.as_str().as_bytes()]), 0, origin.sequence)
             }
         };
-        Self { key: message.key(), source, number }
+        Self { key: message.key(), source, run, number }
     }
 }
 
@@ -49,12 +51,14 @@ pub(crate) fn merge_order(messages: &[OrderKey], template: &[u64]) -> Vec<usize>
     let mut order: Vec<usize> = ranked.into_iter().map(|(_, at)| at).collect();
 
     let mut slots_by_source: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+    let mut run_starts = HashMap::new();
     for (slot, at) in order.iter().enumerate() {
+        run_starts.entry(messages[*at].run).or_insert(slot);
         slots_by_source.entry(messages[*at].source).or_default().push(slot);
     }
     for slots in slots_by_source.into_values() {
         let mut sorted: Vec<usize> = slots.iter().map(|slot| order[*slot]).collect();
-        sorted.sort_by_key(|at| messages[*at].number);
+        sorted.sort_by_key(|at| (run_starts[&messages[*at].run], messages[*at].number));
         slots.into_iter().zip(sorted).for_each(|(slot, at)| order[slot] = at);
     }
     order

@@ -5,7 +5,7 @@ use super::*;
 /// Merges two copies. The hundreds of a key are its publisher.
 fn merge(own: &[u64], sender: &[u64]) -> Vec<u64> {
     let all = sender.iter().filter(|key| !own.contains(key)).chain(own);
-    let keys: Vec<_> = all.map(|&key| OrderKey { key, source: key / 100, number: key }).collect();
+    let keys: Vec<_> = all.map(|&key| OrderKey { key, source: key / 100, run: 0, number: key }).collect();
     merge_order(&keys, sender).into_iter().map(|at| keys[at].key).collect()
 }
 
@@ -19,6 +19,13 @@ fn each_side_fills_the_holes_of_the_other() {
     let whole = [500, 400, 300, 200, 100];
     assert_eq!(merge(&[400, 200], &whole), whole);
     assert_eq!(merge(&whole, &[400, 200]), whole);
+}
+
+#[test]
+fn a_publisher_s_runs_are_not_interleaved() {
+    let keys =
+        [(7, 5), (3, 1), (7, 6), (3, 2)].map(|(run, number)| OrderKey { key: 0, source: 0, run, number });
+    assert_eq!(merge_order(&keys, &[]), [0, 2, 1, 3]);
 }
 
 proptest! {
