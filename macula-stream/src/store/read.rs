@@ -149,7 +149,8 @@ impl Ledger {
         tracing::error!(log_file = query.log_file, "messages are missing from the log of durable messages");
         Some(Arc::new(Entry {
             index: offset.index,
-            run: self.run,
+            // A full disk frees delivered entries before it can save the cursors. Their subscriber knows this run.
+            run: log_file.last_run.unwrap_or(self.run),
             stored_at: log_file.last_stored_at,
             tags: vec![Tag { reader: query.tag, offset }],
             origin: None,

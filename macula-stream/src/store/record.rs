@@ -90,6 +90,9 @@ pub(super) struct LogFile {
     /// Time at which the last entry was stored, in Unix milliseconds.
     #[prost(uint64, tag = "3")]
     pub(super) last_stored_at: u64,
+    /// The [run](Entry::run) of the last entry. Releases before 0.5.0 do not record it.
+    #[prost(uint64, optional, tag = "4")]
+    pub(super) last_run: Option<u64>,
 }
 
 /// The queue of one durable subscription, which consists of the entries that are tagged with its id.

@@ -122,6 +122,7 @@ impl State {
         self.last_index = entry.index;
         let Some(log_file) = self.log_files.values_mut().next_back() else { return };
         log_file.last_stored_at = entry.stored_at;
+        log_file.last_run = Some(entry.run);
         for tag in &entry.tags {
             let Some(reader) = self.readers.get_mut(&tag.reader) else { continue };
             if reader.is_drained() {
@@ -178,6 +179,7 @@ impl State {
         if let Some((from, into)) = self.log_files.remove(&from).zip(self.log_files.get_mut(&into)) {
             into.ends.extend(from.ends);
             into.last_stored_at = from.last_stored_at;
+            into.last_run = from.last_run;
         }
     }
 

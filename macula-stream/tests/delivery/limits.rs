@@ -122,6 +122,32 @@ async fn a_full_disk_on_either_side_acknowledges_nothing_that_it_loses() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn messages_that_a_full_disk_has_freed_are_not_reported_as_missed() {
+    let mut mesh = Mesh::new(1);
+    mesh.limits.backlog_bytes_max = 64 * 1024;
+    let publisher = publisher_with_absent_subscriber(&mut mesh).await;
+    for number in 0..100 {
+        publish(&publisher, "meter", &format!("{number:0>100}")).await.unwrap();
+    }
+    let used = mesh.disks[&2].used_bytes();
+    mesh.disks[&2].set_capacity(Some(0));
+    let mut archive = subscribe(&mesh.start(1), "archive", "#").await;
+    mesh.connect(1, 2).await;
+    for number in 0..100 {
+        assert_eq!(next(&mut archive).await, format!("{number:0>100}"));
+    }
+    wait_for("the space is freed", async || (mesh.disks[&2].used_bytes() < used).then_some(()).ok_or(()))
+        .await;
+    // A crash keeps the deletions that a power cut would undo.
+    let disk = mesh.disks[&2].clone();
+    mesh.cut_power(2).await;
+    disk.set_capacity(None);
+    mesh.disks.insert(2, disk);
+    publish(&mesh.start(2), "meter", "later").await.unwrap();
+    assert_eq!(next(&mut archive).await, "later");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_subscription_expires_only_while_the_publisher_has_other_peers() {
     let mut mesh = Mesh::new(1);
     mesh.limits.expiry = Duration::from_secs(100);
