@@ -31,6 +31,9 @@ const RUNS_MAX: usize = 1_024;
 /// Number of messages within which a repeated one is noticed.
 const RECENT_MAX: usize = 16;
 
+/// Number of rejected messages whose ids are remembered.
+const REJECTED_MAX: usize = 64;
+
 /// The QoS 2 exchanges of one session.
 #[derive(Debug)]
 pub(super) struct Exchanges {
@@ -40,6 +43,8 @@ pub(super) struct Exchanges {
     is_inherited: bool,
     /// Hashes of the latest messages with reused identifiers, until one of them is repeated.
     recent: Vec<u64>,
+    /// The latest rejected messages. One may have been delivered, and is resent if its rejection was lost.
+    rejected: Vec<Exchange>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,6 +110,7 @@ impl Exchanges {
             ends: Ends { session, ..Ends::default() },
             is_inherited: false,
             recent: Vec::new(),
+            rejected: Vec::new(),
         }
     }
 
@@ -175,13 +181,15 @@ impl Exchanges {
             Some(Stage { is_published, .. }) => is_published && dup,
             None => false,
         };
-        let session = self.ends.unfinished.get(&packet).copied().unwrap_or(self.ends.session);
+        self.rejected.retain(|rejected| dup || rejected.packet != packet);
         self.under_way.insert(packet, Stage { is_published, is_current: true });
-        if is_published {
-            Begun::Known
-        } else {
-            Begun::Publish(Exchange { session, ..self.ends.next(packet) })
-        }
+        if is_published { Begun::Known } else { Begun::Publish(self.current(packet)) }
+    }
+
+    fn current(&self, packet: u16) -> Exchange {
+        let session = self.ends.unfinished.get(&packet).copied().unwrap_or(self.ends.session);
+        let rejected = self.rejected.iter().find(|rejected| rejected.packet == packet);
+        rejected.copied().unwrap_or(Exchange { session, ..self.ends.next(packet) })
     }
 
     /// Makes the retransmission of a message count as unpublished. It keeps its id.
@@ -201,8 +209,18 @@ impl Exchanges {
         Some(exchange.packet)
     }
 
+    /// Like [`end`](Self::end), but a retransmission of the message keeps its id.
+    pub(super) fn reject(&mut self, packet: u16) -> Exchange {
+        let rejected = self.current(packet);
+        let next = self.end(packet);
+        self.rejected.insert(0, rejected);
+        self.rejected.truncate(REJECTED_MAX);
+        next
+    }
+
     /// Releases a packet identifier, and returns the next exchange that will use it.
     pub(super) fn end(&mut self, packet: u16) -> Exchange {
+        self.rejected.retain(|rejected| rejected.packet != packet);
         self.under_way.remove(&packet);
         self.ends.count(packet);
         self.ends.next(packet)

@@ -49,6 +49,22 @@ fn a_message_is_republished_only_if_it_may_be_a_new_one() {
 }
 
 #[test]
+fn a_message_whose_rejection_was_lost_keeps_its_id() {
+    let mut exchanges = Exchanges::new(7);
+    let first = id(exchanges.begin(1, false));
+    for _ in 0..2 {
+        exchanges.reject(1);
+        exchanges.attach();
+        assert_eq!(id(exchanges.begin(1, true)), first);
+    }
+    exchanges.end(1);
+    let second = id(exchanges.begin(1, true));
+    assert_ne!(second, first, "the client has released the identifier");
+    exchanges.reject(1);
+    assert_ne!(id(exchanges.begin(1, false)), second, "the client has seen the rejection");
+}
+
+#[test]
 fn an_outdated_replica_gives_new_messages_unused_ids() {
     let mut old = Exchanges::new(7);
     let mut new = Exchanges::new(7);

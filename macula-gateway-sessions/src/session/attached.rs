@@ -344,7 +344,7 @@ impl Attached {
     /// Ends a QoS 2 exchange whose rejection is being sent. The client may then reuse the packet identifier.
     pub fn rejected(&self, packet: u16) {
         if let Some(mut state) = self.state() {
-            state.end_exchange(packet);
+            state.end_exchange(packet, true);
         }
     }
 
@@ -407,7 +407,7 @@ impl Attached {
     ///
     /// Waits until the change is persisted. Only then may the client reuse the packet identifier.
     pub async fn released(&self, packet: u16) -> bool {
-        let is_ours = self.state().map(|mut state| state.end_exchange(packet)).is_some();
+        let is_ours = self.state().map(|mut state| state.end_exchange(packet, false)).is_some();
         self.wait_for_persistence(true).await;
         is_ours
     }

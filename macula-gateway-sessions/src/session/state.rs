@@ -713,8 +713,8 @@ impl SessionState {
     }
 
     /// Releases the packet identifier of a QoS 2 message from the client.
-    pub(super) fn end_exchange(&mut self, packet: u16) {
-        let next = self.exchanges.end(packet);
+    pub(super) fn end_exchange(&mut self, packet: u16, is_rejected: bool) {
+        let next = if is_rejected { self.exchanges.reject(packet) } else { self.exchanges.end(packet) };
         self.stored.persist_end(packet);
         self.notify(|of| Note::Seen { of, packet, may_come_again: false, next: Some(next) });
     }
