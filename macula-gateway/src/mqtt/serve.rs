@@ -78,6 +78,8 @@ pub(super) struct ClientConnection {
     is_stalled: bool,
     /// Set when a resent QoS 2 message has set a retained value again. The values that followed it are then set again too.
     repeats_values: bool,
+    /// Set while the disk is failing, when messages for the gateway's own sessions bypass the outbox.
+    bypasses_outbox: bool,
 }
 
 /// The result of publishing a client's message.
@@ -129,6 +131,7 @@ impl ClientConnection {
             last_logged: None,
             is_stalled: false,
             repeats_values: false,
+            bypasses_outbox: false,
         }
     }
 
@@ -274,6 +277,10 @@ impl ClientConnection {
                 {
                     Box::pin(self.attached.persisted()).await;
                 }
+                if publishing.qos != QoS::AtMostOnce && self.has_outbox_recovered() {
+                    // This message could overtake those that have bypassed the outbox.
+                    Box::pin(self.settle()).await;
+                }
                 self.publish(*publishing);
                 if is_clearing {
                     // Wait for this message, so that later ones cannot overtake it. It only enters the outbox
@@ -319,6 +326,12 @@ impl ClientConnection {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the outbox works again, after it was failing at the previous call.
+    fn has_outbox_recovered(&mut self) -> bool {
+        let is_failing = self.hub.node.operator().outbox_error().is_some();
+        std::mem::replace(&mut self.bypasses_outbox, is_failing) && !is_failing
     }
 
     /// Sends PUBCOMP, unless the session was taken over.
