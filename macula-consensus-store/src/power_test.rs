@@ -117,14 +117,17 @@ async fn small_batch_needs_one_sync_and_oversized_batch_is_durable() {
     let disk = Disk::default();
     let metrics = StoreMetrics::default();
     let store = on(&disk, &metrics).unwrap();
-    let before = (disk.syncs(TABLES), disk.syncs(JOURNAL));
+    let image = |byte| Bytes::from(vec![byte; 3 * OPTIONS.journal_bytes_max as usize]);
+    // redb has a sync of its own when a new database outgrows its first size.
+    write_durably(&store, GROUPS[0], vec![Write::Set(Slot::Image, image(6))]).await.unwrap();
+    let before = (disk.syncs(TABLES), disk.syncs(JOURNAL), metrics.syncs.get());
     write_durably(&store, GROUPS[0], vote("short")).await.unwrap();
     assert_eq!((disk.syncs(TABLES), disk.syncs(JOURNAL)), (before.0, before.1 + 1));
-    assert_eq!(metrics.syncs.get(), 1);
-    let long = Bytes::from(vec![7; 3 * OPTIONS.journal_bytes_max as usize]);
+    assert_eq!(metrics.syncs.get(), before.2 + 1);
+    let long = image(7);
     write_durably(&store, GROUPS[0], vec![Write::Set(Slot::Image, long.clone())]).await.unwrap();
     let syncs = disk.syncs(TABLES) + disk.syncs(JOURNAL) - before.0 - before.1;
-    assert_eq!(metrics.syncs.get(), syncs as u64, "every sync must be counted");
+    assert_eq!(metrics.syncs.get() - before.2, syncs as u64, "every sync must be counted");
     let (after, _) = disk.power_cut(disk.events(), 0);
     let after = reopened(&after).unwrap();
     assert_eq!(after.slot(GROUPS[0], Slot::Image).unwrap(), Some(long));

@@ -42,13 +42,5 @@ pub(crate) fn facts(pid: u32) -> Value {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn this_process_is_described() {
-        let facts = facts(std::process::id());
-        assert!(facts["memory"]["MemTotal"].as_str().is_some_and(|size| size != "0 kB"), "{facts:#}");
-        assert!(facts["process"]["VmRSS"].is_string(), "{facts:#}");
-    }
-}
+#[path = "system_info_test.rs"]
+mod tests;

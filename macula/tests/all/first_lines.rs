@@ -127,7 +127,7 @@ async fn requests_take_json_and_handlers_use_the_question_mark() -> Outcome {
     assert_eq!(call(&[]).await, "the handler failed: the list is empty");
     assert_eq!(call(&["7", "8"]).await, "the handler failed: `8` is too much");
     assert_eq!(call(&["x"]).await, "the handler failed: invalid digit found in string");
-    assert!(call(&["700"]).await.contains("out of range"));
+    assert_eq!(call(&["700"]).await, format!("the handler failed: {}", sendable(700).unwrap_err()));
 
     let wrong = request.clone().payload(Json(std::collections::BTreeMap::from([((1, 2), 3)])));
     assert!(matches!(node.call_with(wrong).await, Err(macula::Error::Call(CallError::Encoding(_)))));

@@ -111,7 +111,7 @@ mod tests {
         let filter = SlowList::parse(LIST).unwrap().nextest_filter(&["curl", "root"]);
         let listed = " | (binary_id(=a) & test(/^(fleet::|mqtt::roam)/)) \
                       | (binary_id(=b::all) & test(/^()/) & !test(/^(dev::)/))) & !test(/needs_(curl|root)/)";
-        assert!(filter.starts_with("(test(/needs_(curl|mosquitto|") && filter.ends_with(listed), "{filter}");
+        assert!(filter.starts_with("(test(/needs_(curl|influxd|") && filter.ends_with(listed), "{filter}");
     }
 
     #[test]
