@@ -339,6 +339,11 @@ fn invalid(key: &'static str, raw: &Raw, rule: String, origin: Origin) -> Config
         _ if key == TICKET => value.chars().take(8).chain("…\"".chars()).collect(),
         // A URL may contain a password.
         Some((_, host)) if value.contains("://") => format!("\"…@{host}"),
+        _ if value.contains("://")
+            && let Some((address, _)) = value.split_once('?') =>
+        {
+            format!("{address}?…\"")
+        }
         _ => value,
     };
     // A rule may quote the value.
