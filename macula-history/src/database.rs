@@ -116,12 +116,15 @@ impl Database {
             let found = match self.post(part.concat().into()).await? {
                 Outcome::Stored => continue,
                 Outcome::Partial(found) => found,
-                Outcome::Refused(reason) => {
-                    if !std::mem::replace(&mut has_probed, true)
-                        && !matches!(self.post(PROBE.into()).await?, Outcome::Stored)
-                    {
+                Outcome::Refused(reason) if !std::mem::replace(&mut has_probed, true) => {
+                    if !matches!(self.post(PROBE.into()).await?, Outcome::Stored) {
                         return Err(format!("the database refuses all lines: {reason}"));
                     }
+                    // The refusal may have been a passing fault, such as a proxy's.
+                    parts.push(part);
+                    continue;
+                }
+                Outcome::Refused(reason) => {
                     if part.len() > 1 {
                         let (first, second) = part.split_at(part.len() / 2);
                         parts.extend([second, first]);
@@ -227,7 +230,7 @@ fn outcome(status: StatusCode, answer: &str) -> Result<Outcome, String> {
         StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
             Ok(match dropped_lines(answer) {
                 Some(lines) => Outcome::Partial(Rejections { lines, reason }),
-                None => Outcome::Refused(reason),
+                None => Outcome::Refused(if reason.is_empty() { status.to_string() } else { reason }),
             })
         }
         _ => Err(format!("the database has answered {status}, and confirmed nothing: {reason}")),

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::database::Database;
 use crate::line::LineWriter;
-use crate::progress::Progress;
+use crate::progress::{Progress, now};
 use crate::settings::Settings;
 use crate::status::{ExportMetrics, ExportStatus};
 
@@ -43,6 +43,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Number of entries that are read again before the position, so that a line has the same tags as before.
 const CONTEXT_ENTRIES: u64 = 4_096;
+
+/// Time without an entry after which a database that accepts connections counts as working.
+const IDLE_TIME: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 5 });
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -68,8 +71,9 @@ impl Export {
         let path = self.path.clone();
         let loaded = spawn_blocking(move || path.as_deref().map(Progress::load)).await;
         let mut settled = loaded.ok().flatten().unwrap_or_default();
+        let mut saved = settled.clone();
         loop {
-            let Err(problem) = self.attempt(&mut settled).await;
+            let Err(problem) = self.attempt(&mut settled, &mut saved).await;
             if self.status.lock().fail(&problem) {
                 tracing::warn!(
                     log = self.settings.log,
@@ -81,21 +85,20 @@ impl Export {
         }
     }
 
-    /// Exports the entries that follow `settled` until anything fails.
-    async fn attempt(&self, settled: &mut Progress) -> Result<Infallible, String> {
+    /// Exports the entries that follow `settled` until anything fails. `saved` is the content of the file.
+    async fn attempt(&self, settled: &mut Progress, saved: &mut Progress) -> Result<Infallible, String> {
         let Settings { url, log: name, prefix, .. } = &self.settings;
         let unreadable = |error: macula::Error| format!("log {name} cannot be read: {error}");
         let info = self.log.usage().await.map_err(unreadable)?.log;
         settled.resume(url, &info);
         self.status.lock().confirmed = settled.clone();
+        // Otherwise a restart would begin a new export, and not notice what the log has deleted meanwhile.
+        self.save(settled, saved).await;
         let settings = self.settings.clone();
         let mut database =
             spawn_blocking(move || Database::new(&settings)).await.map_err(|error| error.to_string())??;
         database.reconnect().await?;
         database.disconnect();
-        if settled.position >= info.next.0 {
-            self.status.lock().problem = None;
-        }
 
         let mut tail = self.log.tail(LogOffset(settled.position.saturating_sub(CONTEXT_ENTRIES)));
         let mut writer = LineWriter::new(name, prefix);
@@ -103,6 +106,7 @@ impl Export {
         let mut batch = Batch::default();
         let mut unsettled: VecDeque<(Instant, Progress)> = VecDeque::new();
         let mut saved_at = Instant::now();
+        let mut idle_at = Some(Instant::now() + IDLE_TIME);
         loop {
             let settles_at = unsettled.front().map(|(at, _)| *at + SETTLING_TIME);
             tokio::select! {
@@ -117,7 +121,7 @@ impl Export {
                     }
                     if unsettled.is_empty() || saved_at.elapsed() >= SAVE_INTERVAL {
                         saved_at = Instant::now();
-                        self.save(settled.clone()).await;
+                        self.save(settled, saved).await;
                     }
                 }
                 () = at(batch.due) => {
@@ -130,7 +134,12 @@ impl Export {
                     if entry.offset.0 >= read.position {
                         read.advance(entry.offset.0);
                         batch.add(line);
+                        idle_at = None;
                     }
+                }
+                () = at(idle_at) => {
+                    idle_at = None;
+                    self.status.lock().problem = None;
                 }
             }
         }
@@ -145,30 +154,35 @@ impl Export {
     ) -> Result<(), String> {
         let rejections = database.write(lines).await?;
         read.exported += (lines.len() as u64).saturating_sub(rejections.lines);
-        read.rejected += rejections.lines;
         let mut status = self.status.lock();
         if rejections.lines > 0 {
-            if status.recent_rejection().is_none() {
+            if read.recent_rejection(now()).is_none() {
                 tracing::warn!(
                     lines = rejections.lines,
                     reason = rejections.reason,
                     "the database has refused readings"
                 );
             }
-            status.rejection = Some((Instant::now(), rejections.reason));
+            read.rejected += rejections.lines;
+            read.rejection = Some((now().0, rejections.reason));
         }
         if read.missed > status.confirmed.missed {
-            status.missed_at = Some(Instant::now());
+            if !read.has_missed_recently(now()) {
+                let entries = read.missed - status.confirmed.missed;
+                tracing::warn!(entries, "the log has deleted entries before their export");
+            }
+            read.missed_at_ms = Some(now().0);
         }
         status.confirmed = read.clone();
         status.problem = None;
         Ok(())
     }
 
-    async fn save(&self, progress: Progress) {
-        if let Some(path) = self.path.clone()
-            && let Ok(Err(error)) = spawn_blocking(move || progress.save(&path)).await
-        {
+    async fn save(&self, settled: &Progress, saved: &mut Progress) {
+        let Some(path) = self.path.clone().filter(|_| settled != saved) else { return };
+        saved.clone_from(settled);
+        let progress = settled.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || progress.save(&path)).await {
             tracing::warn!(%error, "cannot save the export's position, so a restart will repeat more readings");
         }
     }
@@ -194,10 +208,13 @@ impl Batch {
 fn line_of(writer: &mut LineWriter, entry: &LogEntry) -> String {
     let appended = macula_proto::PublicationTime::uncertain(entry.stamp);
     match entry.message() {
-        Some(message) => {
-            writer.line(message.topic.as_str(), message.time.unwrap_or(appended), &message.payload)
-        }
-        None => writer.line("", appended, &entry.entry),
+        Some(message) => writer.line(
+            message.topic.as_str(),
+            message.time.unwrap_or(appended),
+            entry.stamp,
+            &message.payload,
+        ),
+        None => writer.line("", appended, entry.stamp, &entry.entry),
     }
 }
 

@@ -15,6 +15,8 @@ struct Mock {
     lines: Arc<Mutex<Vec<String>>>,
     /// The answer to every request.
     fixed: Arc<Mutex<Option<(u16, &'static str)>>>,
+    /// The answer to the next request.
+    once: Arc<Mutex<Option<(u16, &'static str)>>>,
 }
 
 impl Mock {
@@ -35,7 +37,7 @@ impl Mock {
             let mut body = vec![0; length.parse().ok()?];
             stream.read_exact(&mut body).await.ok()?;
             let body = String::from_utf8(body).unwrap();
-            let fixed = *self.fixed.lock();
+            let fixed = self.once.lock().take().or(*self.fixed.lock());
             let (status, text) =
                 fixed.unwrap_or_else(|| if body.contains(" bad=") { (400, "wrong type") } else { (204, "") });
             if status == 204 {
@@ -79,7 +81,8 @@ impl Rig {
         let entry = |payload: &&'static str| {
             let mut message =
                 CapturedMessage::new("sites.van.a".parse().unwrap(), self.node.node_id(), (*payload).into());
-            message.time = Some(macula_proto::PublicationTime::uncertain(macula_proto::UnixMillis(5)));
+            message.time =
+                Some(macula_proto::PublicationTime::uncertain(macula_proto::UnixMillis(1_760_000_000_000)));
             message.to_entry()
         };
         self.node.log("readings").unwrap().append_all(payloads.iter().map(entry).collect()).await.unwrap();
@@ -123,8 +126,9 @@ async fn a_refused_line_blocks_nothing_and_a_restart_repeats_no_settled_one() {
     until(|| Progress::load(&rig.path()).position == 4).await;
     let Progress { exported, rejected, missed, .. } = Progress::load(&rig.path());
     assert_eq!((exported, rejected, missed), (3, 1, 0));
-    let reason = "wrong type, for `readings,repeat=1,site=van,topic=a bad=1,time_uncertain=true 5000000`";
-    assert_eq!(rig.status.lock().recent_rejection(), Some(reason));
+    let reason =
+        "wrong type, for `readings,repeat=1,site=van,topic=a bad=1,time_uncertain=true 1760000000000000000`";
+    assert_eq!(Progress::load(&rig.path()).recent_rejection(now()), Some(reason));
 
     drop(export);
     rig.append(&["1"]).await;
@@ -163,4 +167,35 @@ async fn a_wrong_address_confirms_and_rejects_nothing() {
 
     *rig.mock.fixed.lock() = None;
     until(|| rig.status.lock().confirmed.exported == 1).await;
+}
+
+#[tokio::test]
+async fn a_passing_refusal_skips_no_line() {
+    let rig = Rig::new().await;
+    rig.append(&["1"]).await;
+    *rig.mock.once.lock() = Some((400, "unexpected EOF"));
+    let _export = rig.export();
+    until(|| rig.status.lock().confirmed.position == 1).await;
+    assert_eq!((rig.mock.distinct(), rig.status.lock().confirmed.rejected), (1, 0));
+}
+
+#[tokio::test]
+async fn entries_that_are_deleted_during_a_first_outage_are_reported_across_restarts() {
+    let rig = Rig::new().await;
+    rig.append(&["1"]).await;
+    *rig.mock.fixed.lock() = Some((503, ""));
+    let export = rig.export();
+    until(|| rig.status.lock().problem.is_some()).await;
+    drop(export);
+    let log = rig.node.log("readings").unwrap();
+    let mut retention = log.usage().await.unwrap().log.retention;
+    retention.entries = 1;
+    log.retain(retention).await.unwrap();
+    rig.append(&["2", "3", "4"]).await;
+
+    *rig.mock.fixed.lock() = None;
+    let _export = rig.export();
+    until(|| Progress::load(&rig.path()).position == 4).await;
+    let saved = Progress::load(&rig.path());
+    assert_eq!((saved.missed, saved.has_missed_recently(now())), (2, true));
 }

@@ -118,22 +118,24 @@ pub(crate) fn of_export(
         ),
     }];
     let room_advice = "repair the export, or raise the log's limits with `macula_ctl log retain`";
-    if usage.is_some_and(|usage| is_being_overtaken(usage, progress.position, now)) {
+    if let Some(usage) = usage.filter(|usage| is_being_overtaken(usage, progress.position, now)) {
+        let has_begun = complete_from(usage) > progress.position.max(progress.began_at);
+        let deletes = if has_begun { "has begun to delete" } else { "will soon delete" };
         findings.push(Finding::warning(
             HISTORY_CHECK,
-            "the log will soon delete entries that are not exported yet",
+            format!("the log {deletes} entries that are not exported yet"),
             room_advice,
         ));
     }
-    if status.has_missed_recently() {
+    if progress.has_missed_recently(now) {
         let missed = count(progress.missed, "entry was", "entries were");
         findings.push(Finding::warning(
             HISTORY_CHECK,
             format!("up to {missed} deleted before the export"),
-            room_advice,
+            format!("unless a command has deleted them, {room_advice}. This warning ends after a day"),
         ));
     }
-    if let Some(reason) = status.recent_rejection() {
+    if let Some(reason) = progress.recent_rejection(now) {
         findings.push(Finding::warning(
             HISTORY_CHECK,
             format!("the database has refused {}, the last with: {reason}", count(progress.rejected, "reading", "readings")),
@@ -154,14 +156,17 @@ fn offsets_from(usage: &LogUsage, position: u64) -> u64 {
     usage.log.next.0.saturating_sub(position.max(usage.log.first.0))
 }
 
+/// Returns the offset from which no limit has deleted an entry.
+fn complete_from(usage: &LogUsage) -> u64 {
+    usage.sites.iter().filter(|site| site.is_full).map(|site| site.first).fold(usage.log.first.0, u64::max)
+}
+
 /// Returns whether the entries from `position` on take three quarters of what a limit lets the log keep.
 fn is_being_overtaken(usage: &LogUsage, position: u64, now: UnixMillis) -> bool {
     let log = &usage.log;
     let is_old = |limit: Duration| usage.oldest.is_some_and(|oldest| age(oldest, now) >= limit / 4 * 3);
-    let complete_from =
-        usage.sites.iter().filter(|site| site.is_full).map(|site| site.first).fold(log.first.0, u64::max);
     (is_nearly_full(usage) || log.retention.age.is_some_and(is_old))
-        && offsets_from(usage, position) > log.next.0.saturating_sub(complete_from) / 4 * 3
+        && offsets_from(usage, position) > log.next.0.saturating_sub(complete_from(usage)) / 4 * 3
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt::Write as _;
 
-use macula_proto::{PublicationTime, spelling};
+use macula_proto::{PublicationTime, UnixMillis, spelling};
 use serde_json::Value;
 
 /// Maximum size of a payload that is exported, which is InfluxDB's limit for a string.
@@ -20,14 +20,21 @@ const NAME_BYTES_MAX: usize = 127;
 /// Minimum number of topics whose latest times are remembered.
 const TOPICS_MIN: usize = 20_000;
 
+/// The start of 2025. A clock that shows an earlier time has not been set.
+const EARLIEST_MS: u64 = 1_735_689_600_000;
+
+/// Maximum time by which an uncertain reading may follow its append. VictoriaMetrics ignores one that is two days ahead.
+const AHEAD_MS_MAX: u64 = 86_400_000;
+
 /// The names of the tags and of the writer's own fields, and those that a database reserves.
-const RESERVED: [&str; 14] = [
+const RESERVED: [&str; 15] = [
     "site",
     "topic",
     "repeat",
     "text",
     "payload_bytes",
     "time_uncertain",
+    "time_given_ms",
     "time",
     "timestamp",
     "_time",
@@ -51,10 +58,11 @@ const TEXT_SUFFIX: &str = "_text";
 /// use macula_history::LineWriter;
 ///
 /// let mut writer = LineWriter::new("readings", "sites");
-/// let time = PublicationTime::uncertain(UnixMillis(1_500));
+/// let appended = UnixMillis(1_800_000_060_000);
+/// let time = PublicationTime::uncertain(UnixMillis(1_800_000_000_000));
 /// assert_eq!(
-///     writer.line("sites.van.meter.hall", time, br#"{"power":{"l1":7.5}}"#),
-///     "readings,site=van,topic=meter/hall power_l1=7.5,time_uncertain=true 1500000000\n"
+///     writer.line("sites.van.meter.hall", time, appended, br#"{"power":{"l1":7.5}}"#),
+///     "readings,site=van,topic=meter/hall power_l1=7.5,time_uncertain=true 1800000000000000000\n"
 /// );
 /// ```
 #[derive(Debug)]
@@ -80,10 +88,22 @@ impl LineWriter {
     }
 
     /// Returns the line for a message, with its line break. The topic may have either spelling.
-    pub fn line(&mut self, topic: &str, time: PublicationTime, payload: &[u8]) -> String {
+    ///
+    /// Databases silently ignore a time far from the present. If an uncertain `time` is impossible, the line therefore has that at
+    /// which the log has `appended` the message.
+    pub fn line(
+        &mut self,
+        topic: &str,
+        time: PublicationTime,
+        appended: UnixMillis,
+        payload: &[u8],
+    ) -> String {
+        let possible = EARLIEST_MS..=appended.0.saturating_add(AHEAD_MS_MAX);
+        let is_replaced = time.is_uncertain && !possible.contains(&time.at.0) && appended.0 >= EARLIEST_MS;
+        let time_ms = if is_replaced { appended.0 } else { time.at.0 };
         let topic = spelling::canonical(topic);
         let mut line = self.measurement.clone();
-        let repeat = self.count_repeat(&topic, time.at.0);
+        let repeat = self.count_repeat(&topic, time_ms);
         if repeat > 0 {
             let _ = write!(line, ",repeat={repeat}");
         }
@@ -98,7 +118,8 @@ impl LineWriter {
         }
         let mut fields = fields_of(payload);
         fields.extend(time.is_uncertain.then(|| "time_uncertain=true".into()));
-        let _ = writeln!(line, " {} {}", fields.join(","), u128::from(time.at.0) * 1_000_000);
+        fields.extend(is_replaced.then(|| format!("time_given_ms={}", time.at.0)));
+        let _ = writeln!(line, " {} {}", fields.join(","), u128::from(time_ms) * 1_000_000);
         line
     }
 

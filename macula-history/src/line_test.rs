@@ -50,6 +50,28 @@ fn topics_become_tags_and_equal_times_stay_apart() {
         ("sites.van.a", 2, "repeat=2,site=van,topic=a value=1 2000000"),
         ("sites.van.a", 3, "site=van,topic=a value=1 3000000"),
     ] {
-        assert_eq!(writer.line(topic, at(time_ms), b"1"), format!("readings,{expected}\n"));
+        assert_eq!(
+            writer.line(topic, at(time_ms), UnixMillis(EARLIEST_MS), b"1"),
+            format!("readings,{expected}\n")
+        );
+    }
+}
+
+#[test]
+fn an_impossible_time_is_replaced_by_that_of_the_append() {
+    let appended = EARLIEST_MS + 7;
+    let latest = appended + AHEAD_MS_MAX;
+    let line = |time_ms| {
+        let time = PublicationTime::uncertain(UnixMillis(time_ms));
+        LineWriter::new("r", "sites").line("", time, UnixMillis(appended), b"1")
+    };
+    for possible in [EARLIEST_MS, latest] {
+        assert_eq!(line(possible), format!("r value=1,time_uncertain=true {possible}000000\n"));
+    }
+    for given in [5, latest + 1] {
+        assert_eq!(
+            line(given),
+            format!("r value=1,time_uncertain=true,time_given_ms={given} {appended}000000\n")
+        );
     }
 }

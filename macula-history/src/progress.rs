@@ -1,12 +1,17 @@
 //! The position from which an export resumes, and its file.
 
 use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use macula::coordination::LogInfo;
 use macula::data_dir::file;
+use macula_proto::UnixMillis;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE_NAME: &str = "export.json";
+
+/// Time for which rejected and missed readings are a warning.
+const LOSS_REPORTED_FOR_MS: u64 = 86_400_000;
 
 /// The part of a log that a database has stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +31,9 @@ pub(crate) struct Progress {
     pub(crate) rejected: u64,
     /// Number of entries that were deleted before their export.
     pub(crate) missed: u64,
+    /// The Unix time in milliseconds and the reason of the last rejection.
+    pub(crate) rejection: Option<(u64, String)>,
+    pub(crate) missed_at_ms: Option<u64>,
 }
 
 impl Progress {
@@ -56,4 +64,22 @@ impl Progress {
         self.missed += offset.saturating_sub(self.position.max(self.began_at));
         self.position = offset + 1;
     }
+
+    /// Returns the reason for the last rejection, if that was recent.
+    pub(crate) fn recent_rejection(&self, now: UnixMillis) -> Option<&str> {
+        self.rejection.as_ref().filter(|(at, _)| is_recent(*at, now)).map(|(_, reason)| reason.as_str())
+    }
+
+    pub(crate) fn has_missed_recently(&self, now: UnixMillis) -> bool {
+        self.missed_at_ms.is_some_and(|at| is_recent(at, now))
+    }
+}
+
+const fn is_recent(at_ms: u64, now: UnixMillis) -> bool {
+    now.0.abs_diff(at_ms) < LOSS_REPORTED_FOR_MS
+}
+
+pub(crate) fn now() -> UnixMillis {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }

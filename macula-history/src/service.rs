@@ -2,13 +2,13 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use macula::coordination::{LogUsage, captures};
 use macula::diagnostics::{Finding, set_history_checks};
 use macula::{Node, WeakNode};
 use macula_proto::erase::boxed;
-use macula_proto::{UnixMillis, patterns, spelling};
+use macula_proto::{patterns, spelling};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -157,8 +157,7 @@ impl Review {
     }
 
     fn findings(&self) -> Vec<Finding<&'static str>> {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now = UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+        let now = progress::now();
         let mut findings: Vec<_> =
             self.logs.iter().flat_map(|(usage, has_sites)| health::of_log(usage, *has_sites, now)).collect();
         let mut lag = 0;

@@ -1,7 +1,5 @@
 //! The state of an export, for the health check and the metrics.
 
-use std::time::Duration;
-
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -9,18 +7,12 @@ use tokio::time::Instant;
 
 use crate::progress::Progress;
 
-/// Time for which rejected and missed readings are a warning.
-const LOSS_REPORTED_FOR: Duration = Duration::from_hours(24);
-
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExportStatus {
     /// The entries that the database has confirmed.
     pub(crate) confirmed: Progress,
     /// The time since which all attempts have failed, and the reason for the last failure.
     pub(crate) problem: Option<(Instant, String)>,
-    /// The time and the reason of the last rejection.
-    pub(crate) rejection: Option<(Instant, String)>,
-    pub(crate) missed_at: Option<Instant>,
 }
 
 impl ExportStatus {
@@ -28,18 +20,6 @@ impl ExportStatus {
     pub(crate) fn fail(&mut self, reason: &str) -> bool {
         let since = self.problem.as_ref().map_or_else(Instant::now, |(since, _)| *since);
         self.problem.replace((since, reason.to_owned())).is_none_or(|(_, previous)| previous != reason)
-    }
-
-    /// Returns the reason for the last rejection, if that was recent.
-    pub(crate) fn recent_rejection(&self) -> Option<&str> {
-        self.rejection
-            .as_ref()
-            .filter(|(at, _)| at.elapsed() < LOSS_REPORTED_FOR)
-            .map(|(_, reason)| reason.as_str())
-    }
-
-    pub(crate) fn has_missed_recently(&self) -> bool {
-        self.missed_at.is_some_and(|at| at.elapsed() < LOSS_REPORTED_FOR)
     }
 }
 

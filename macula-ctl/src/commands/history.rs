@@ -119,7 +119,7 @@ impl Captured {
         let MessageTime { published_ms, time_uncertain, .. } = self.time();
         let mut time = PublicationTime::uncertain(UnixMillis(published_ms.unwrap_or(self.0.at_ms)));
         time.is_uncertain = time_uncertain;
-        Ok(writer.line(self.topic(), time, &payload))
+        Ok(writer.line(self.topic(), time, UnixMillis(self.0.at_ms), &payload))
     }
 
     fn to_csv(&self) -> Result<String, CliError> {
