@@ -89,8 +89,7 @@ impl Export {
     async fn attempt(&self, settled: &mut Progress, saved: &mut Progress) -> Result<Infallible, String> {
         let Settings { url, log: name, prefix, .. } = &self.settings;
         let unreadable = |error: macula::Error| format!("log {name} cannot be read: {error}");
-        let info = self.log.usage().await.map_err(unreadable)?.log;
-        settled.resume(url, &info);
+        settled.resume(url, &self.log.usage().await.map_err(unreadable)?);
         self.status.lock().confirmed = settled.clone();
         // Otherwise a restart would begin a new export, and not notice what the log has deleted meanwhile.
         self.save(settled, saved).await;

@@ -197,5 +197,5 @@ async fn entries_that_are_deleted_during_a_first_outage_are_reported_across_rest
     let _export = rig.export();
     until(|| Progress::load(&rig.path()).position == 4).await;
     let saved = Progress::load(&rig.path());
-    assert_eq!((saved.missed, saved.has_missed_recently(now())), (2, true));
+    assert_eq!((saved.missed, saved.has_missed_recently(now())), (3, true));
 }

@@ -119,7 +119,8 @@ pub(crate) fn of_export(
     }];
     let room_advice = "repair the export, or raise the log's limits with `macula_ctl log retain`";
     if let Some(usage) = usage.filter(|usage| is_being_overtaken(usage, progress.position, now)) {
-        let has_begun = complete_from(usage) > progress.position.max(progress.began_at);
+        let has_begun = usage.log.first.0 > progress.position
+            || complete_from(usage) > progress.position.max(progress.began_at);
         let deletes = if has_begun { "has begun to delete" } else { "will soon delete" };
         findings.push(Finding::warning(
             HISTORY_CHECK,

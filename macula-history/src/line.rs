@@ -103,7 +103,8 @@ impl LineWriter {
         let time_ms = if is_replaced { appended.0 } else { time.at.0 };
         let topic = spelling::canonical(topic);
         let mut line = self.measurement.clone();
-        let repeat = self.count_repeat(&topic, time_ms);
+        // Replaced times may alternate with others, so they are counted apart.
+        let repeat = self.count_repeat(format!("{}{topic}", u8::from(is_replaced)), time_ms);
         if repeat > 0 {
             let _ = write!(line, ",repeat={repeat}");
         }
@@ -123,14 +124,14 @@ impl LineWriter {
         line
     }
 
-    fn count_repeat(&mut self, topic: &str, time_ms: u64) -> u32 {
-        let previous = self.latest.get(topic).or_else(|| self.older.get(topic));
+    fn count_repeat(&mut self, topic: String, time_ms: u64) -> u32 {
+        let previous = self.latest.get(&topic).or_else(|| self.older.get(&topic));
         let repeat =
             previous.filter(|(at, _)| *at == time_ms).map_or(0, |(_, repeat)| repeat.saturating_add(1));
         if self.latest.len() >= TOPICS_MIN {
             self.older = std::mem::take(&mut self.latest);
         }
-        self.latest.insert(topic.to_owned(), (time_ms, repeat));
+        self.latest.insert(topic, (time_ms, repeat));
         repeat
     }
 }

@@ -3,10 +3,12 @@
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use macula::coordination::LogInfo;
+use macula::coordination::LogUsage;
 use macula::data_dir::file;
 use macula_proto::UnixMillis;
 use serde::{Deserialize, Serialize};
+
+use crate::health::lag;
 
 pub(crate) const FILE_NAME: &str = "export.json";
 
@@ -22,8 +24,10 @@ pub(crate) struct Progress {
     log: String,
     /// The epoch of the log's last recovery that `position` reflects.
     epoch: u64,
-    /// The end of the log when the export began. Entries that are missing before it do not count as missed.
+    /// The end of the log when the export began. The log may already have had gaps before it.
     pub(crate) began_at: u64,
+    /// Number of the entries that the log had then, and that have yet to be exported.
+    backlog: u64,
     /// The offset of the next entry.
     pub(crate) position: u64,
     pub(crate) exported: u64,
@@ -47,10 +51,12 @@ impl Progress {
     }
 
     /// Goes back to the first entry that `url` may lack. That is the oldest if the database or the log is another one.
-    pub(crate) fn resume(&mut self, url: &str, log: &LogInfo) {
+    pub(crate) fn resume(&mut self, url: &str, usage: &LogUsage) {
+        let log = &usage.log;
         let id = log.id.to_string();
         if self.url != url || self.log != id {
-            *self = Self { url: url.to_owned(), log: id, began_at: log.next.0, ..Self::default() };
+            let (position, began_at, backlog) = (log.first.0, log.next.0, lag(usage, 0));
+            *self = Self { url: url.to_owned(), log: id, position, began_at, backlog, ..Self::default() };
         }
         for recovery in log.recovered.iter().filter(|recovery| recovery.epoch.0 > self.epoch) {
             self.position = self.position.min(recovery.from.0);
@@ -63,6 +69,10 @@ impl Progress {
     pub(crate) fn advance(&mut self, offset: u64) {
         self.missed += offset.saturating_sub(self.position.max(self.began_at));
         self.position = offset + 1;
+        self.backlog = self.backlog.saturating_sub((offset < self.began_at).into());
+        if self.position >= self.began_at {
+            self.missed += std::mem::take(&mut self.backlog);
+        }
     }
 
     /// Returns the reason for the last rejection, if that was recent.
