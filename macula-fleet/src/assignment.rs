@@ -3,7 +3,7 @@
 //! The change is an ordinary remote one, with its consent and its trial. `assignment.json` records which keys and users
 //! came from the file, so that they go when it no longer has them, and so that failed settings are not tried again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin};
@@ -17,8 +17,8 @@ use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 
 const FILE: &str = "assignment.json";
 
-/// Maximum number of removed users that a site remembers.
-const REMOVED_USERS_MAX: usize = 256;
+/// Maximum number of removed users and replaced passwords that a site remembers.
+const REMOVED_USERS_MAX: usize = 1_024;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -36,7 +36,10 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
-    /// The [fingerprints](fingerprint) of the last users that have left the file, by which an older users file is recognized.
+    /// The [fingerprints](fingerprint) of the file's users.
+    #[serde(default)]
+    assigned_users: BTreeSet<String>,
+    /// Those of the last users and passwords that have left the file, by which an older users file is recognized.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_users: Vec<String>,
     /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
@@ -138,8 +141,8 @@ impl Record {
         let id = node.node_id().to_string();
         match files::load::<Self>(node, FILE) {
             Some(record) if record.node == id => record,
-            Some(Self { users, removed_users, is_incomplete, .. }) => {
-                Self { node: id, users, removed_users, is_incomplete, ..Self::default() }
+            Some(Self { users, assigned_users, removed_users, is_incomplete, .. }) => {
+                Self { node: id, users, assigned_users, removed_users, is_incomplete, ..Self::default() }
             }
             // With version 0, the site would count as new, and would not wait for its stage.
             None => Self { node: id, version: 1, is_incomplete: true, ..Self::default() },
@@ -171,8 +174,11 @@ impl Record {
         self.users.binary_search(&entry.0).is_err() && self.removed_users.contains(&fingerprint(entry))
     }
 
-    /// Remembers the `present` users that an assignment removes.
+    /// Remembers the users that an assignment removes or changes, both as the file had them and as they are `present`.
     fn note_removals(&mut self, present: &[(String, String)], assignment: &Assignment) {
+        let assigned = assignment.users.clone().into_iter().map(|entry| fingerprint(&entry)).collect();
+        let earlier = std::mem::replace(&mut self.assigned_users, assigned);
+        self.removed_users.extend(earlier.difference(&self.assigned_users).cloned());
         for entry @ (user, _) in present.iter().filter(|(user, _)| !assignment.users.contains_key(user)) {
             if self.users.contains(user) && !self.removed_users.contains(&fingerprint(entry)) {
                 self.removed_users.push(fingerprint(entry));
@@ -246,10 +252,10 @@ impl Record {
 
     fn missing_changes(&self, node: &Node) -> ConfigEdit {
         let differs = |(key, text): &(&String, &String)| {
-            !node
-                .operator()
-                .get_config_at_next_start(key)
-                .is_ok_and(|entry| entry.value.to_string() == **text)
+            let Ok(next) = node.operator().get_config_at_next_start(key) else { return true };
+            // A value may have been changed without saving it.
+            next.value.to_string() != **text
+                || (next.runtime && node.operator().config().get(key) != Ok(next.value))
         };
         let keeps_listeners = self.keeps_listeners(node);
         let (ignored, wanted): (Vec<_>, Vec<_>) =
@@ -389,6 +395,33 @@ mod tests {
         }
         record.note_removals(&earlier, &assignment);
         assert_eq!(record.users, ["a"], "an attempt deletes no user that the site may have added");
+    }
+
+    #[test]
+    fn a_removed_user_is_recognized_by_each_password_that_the_file_gave_it() {
+        let user = |hash: &str| ("a".to_owned(), hash.to_owned());
+        let mut record = Record::default();
+        for users in [[user("1")].into(), [user("2")].into(), BTreeMap::new()] {
+            record.note_removals(&[], &Assignment { users, ..Assignment::default() });
+        }
+        assert_eq!(
+            ["1", "2", "set at the site"].map(|hash| record.has_returned(&user(hash))),
+            [true, true, false]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_value_that_is_changed_without_saving_differs_from_the_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let node = Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).start().await.unwrap();
+        let record =
+            Record { settings: [("rpc.cache_enabled".into(), "false".into())].into(), ..Record::default() };
+        for _ in 0..2 {
+            assert_eq!(record.status(&node).state, SettingsState::Refused);
+            node.operator().edit_config(&record.missing_changes(&node)).unwrap();
+            assert_eq!(record.status(&node).state, SettingsState::Current);
+            node.operator().set_config("rpc.cache_enabled", "true").unwrap();
+        }
     }
 
     #[tokio::test]

@@ -45,13 +45,28 @@ impl FleetFile {
         warnings.into_iter().collect()
     }
 
-    /// Describes the shared topics that `policy` keeps from the sites, and the users that it leaves without rights.
+    /// Describes the prefixes and shared topics that `policy` keeps from the sites, and the users that it leaves without rights.
     pub fn policy_warnings(&self, policy: &Policy, realm: &Realm) -> Vec<String> {
         let mut warnings = BTreeSet::new();
         let site = Principal::Node(NodeId::from_bytes([0; 32]));
         for name in self.by_name.keys() {
-            let roles = [format!("{SCOPE_ROLE_PREFIX}{}", name.replace('*', "any"))];
+            let scope = name.replace('*', "any");
+            let roles = [format!("{SCOPE_ROLE_PREFIX}{scope}")];
             let settings = self.settings_for(name);
+            if let Some((Entry { value: Value::Text(prefix), .. }, _)) = settings.get("scope.prefix")
+                && !policy.allows_part(
+                    &site,
+                    &roles,
+                    realm,
+                    Right::Publish,
+                    &format!("{}.#", canonical(prefix)),
+                )
+            {
+                warnings.insert(format!(
+                    "the policy does not let the sites publish under `{prefix}`, which the fleet file has as `scope.prefix`, so \
+                     they drop their devices' messages: change the policy and the server's captures first"
+                ));
+            }
             let Some((Entry { value: Value::List(shared), .. }, _)) = settings.get("scope.shared") else {
                 continue;
             };
@@ -129,6 +144,15 @@ mod tests {
             found[0].contains("\\u{a0}") && found[1].contains("`b` in [all] begins or ends"),
             "{found:?}"
         );
+    }
+
+    #[test]
+    fn a_policy_must_cover_the_prefix() {
+        let policy = Policy::parse("p", "[all_nodes]\npublish = ['sites/{scope}/#']").unwrap();
+        for (prefix, count) in [("sites", 0), ("homes", 1)] {
+            let file = FleetFile::parse("f", &format!("[all]\nscope.prefix = '{prefix}'")).unwrap();
+            assert_eq!(file.policy_warnings(&policy, &Realm::default()).len(), count, "{prefix}");
+        }
     }
 
     #[test]
