@@ -14,7 +14,8 @@ use crate::support::{NodeProcess, User};
 /// The page that sets up the machines. All others continue it.
 const START: &str = "docs/start/server-with-sites.md";
 
-const DAILY_WORK: [&str; 5] = [
+const DAILY_WORK: [&str; 6] = [
+    "docs/how-to/keep-readings-in-a-database.md",
     "docs/how-to/rotate-a-password.md",
     "docs/how-to/connect-an-application.md",
     "docs/how-to/send-firmware.md",
