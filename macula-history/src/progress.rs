@@ -28,6 +28,9 @@ pub(crate) struct Progress {
     pub(crate) began_at: u64,
     /// Number of the entries that the log had then, and that have yet to be exported.
     backlog: u64,
+    /// Whether the export was interrupted within the backlog. Otherwise it has stayed ahead of the deletions, and the rest of
+    /// `backlog` is the error of the log's count.
+    was_interrupted: bool,
     /// The offset of the next entry.
     pub(crate) position: u64,
     pub(crate) exported: u64,
@@ -54,6 +57,7 @@ impl Progress {
     pub(crate) fn resume(&mut self, url: &str, usage: &LogUsage) {
         let log = &usage.log;
         let id = log.id.to_string();
+        self.was_interrupted |= self.position < self.began_at;
         if self.url != url || self.log != id {
             let (position, began_at, backlog) = (log.first.0, log.next.0, lag(usage, 0));
             *self = Self { url: url.to_owned(), log: id, position, began_at, backlog, ..Self::default() };
@@ -70,7 +74,7 @@ impl Progress {
         self.missed += offset.saturating_sub(self.position.max(self.began_at));
         self.position = offset + 1;
         self.backlog = self.backlog.saturating_sub((offset < self.began_at).into());
-        if self.position >= self.began_at {
+        if self.position >= self.began_at && self.was_interrupted {
             self.missed += std::mem::take(&mut self.backlog);
         }
     }
