@@ -18,7 +18,7 @@ use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 const FILE: &str = "assignment.json";
 
 /// Maximum number of removed users and replaced passwords that a site remembers.
-const REMOVED_USERS_MAX: usize = 1_024;
+const REMOVED_USERS_MAX: usize = 16_384;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -158,7 +158,7 @@ impl Record {
 
     /// Describes a password that differs from the file's, or a removed user that is back with its password.
     fn changed_user(&self, present: &[(String, String)]) -> Option<String> {
-        if let Some((user, _)) = present.iter().find(|entry| self.has_returned(entry)) {
+        if let Some((user, _)) = self.returned_user(present) {
             return Some(format!("the user `{user}` has left the file, but is back at the site"));
         }
         let (_, expected) = self.digest.split_once('.')?;
@@ -170,8 +170,11 @@ impl Record {
         (digest_of(self.attempt?, &hashes) != expected).then(|| "a password was changed at the site".into())
     }
 
-    fn has_returned(&self, entry: &(String, String)) -> bool {
-        self.users.binary_search(&entry.0).is_err() && self.removed_users.contains(&fingerprint(entry))
+    fn returned_user<'a>(&self, present: &'a [(String, String)]) -> Option<&'a (String, String)> {
+        let removed = BTreeSet::from_iter(&self.removed_users);
+        present
+            .iter()
+            .find(|it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
     }
 
     /// Remembers the users that an assignment removes or changes, both as the file had them and as they are `present`.
@@ -405,7 +408,7 @@ mod tests {
             record.note_removals(&[], &Assignment { users, ..Assignment::default() });
         }
         assert_eq!(
-            ["1", "2", "set at the site"].map(|hash| record.has_returned(&user(hash))),
+            ["1", "2", "set at the site"].map(|hash| record.returned_user(&[user(hash)]).is_some()),
             [true, true, false]
         );
     }

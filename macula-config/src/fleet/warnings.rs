@@ -52,6 +52,7 @@ impl FleetFile {
         for name in self.by_name.keys() {
             let scope = name.replace('*', "any");
             let roles = [format!("{SCOPE_ROLE_PREFIX}{scope}")];
+            let own_topics = canonical(&format!("{scope}/#")).into_owned();
             let settings = self.settings_for(name);
             if let Some((Entry { value: Value::Text(prefix), .. }, _)) = settings.get("scope.prefix")
                 && !policy.allows_part(
@@ -59,7 +60,7 @@ impl FleetFile {
                     &roles,
                     realm,
                     Right::Publish,
-                    &format!("{}.#", canonical(prefix)),
+                    &format!("{}.{own_topics}", canonical(prefix)),
                 )
             {
                 warnings.insert(format!(
@@ -148,9 +149,11 @@ mod tests {
 
     #[test]
     fn a_policy_must_cover_the_prefix() {
-        let policy = Policy::parse("p", "[all_nodes]\npublish = ['sites/{scope}/#']").unwrap();
+        let policy = Policy::parse("p", "[all_nodes]\npublish = ['sites/{scope}/#', 'homes/news']").unwrap();
         for (prefix, count) in [("sites", 0), ("homes", 1)] {
-            let file = FleetFile::parse("f", &format!("[all]\nscope.prefix = '{prefix}'")).unwrap();
+            let file =
+                FleetFile::parse("f", &format!("[all]\nscope.prefix = '{prefix}'\n[site.'van.example']"))
+                    .unwrap();
             assert_eq!(file.policy_warnings(&policy, &Realm::default()).len(), count, "{prefix}");
         }
     }
