@@ -6,6 +6,7 @@ use macula::coordination::{LogUsage, SiteShare};
 use macula::diagnostics::{Finding, HISTORY_CHECK, count};
 use macula_proto::{UnixMillis, spelling};
 
+use crate::progress::{lag, offsets_from};
 use crate::status::ExportStatus;
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -144,17 +145,6 @@ pub(crate) fn of_export(
         ));
     }
     findings
-}
-
-/// Returns the number of entries from `position` on, which includes some of those in gaps.
-pub(crate) fn lag(usage: &LogUsage, position: u64) -> u64 {
-    let entries =
-        usage.prefix.as_ref().map_or(u64::MAX, |_| usage.sites.iter().map(|site| site.entries).sum());
-    offsets_from(usage, position).min(entries)
-}
-
-fn offsets_from(usage: &LogUsage, position: u64) -> u64 {
-    usage.log.next.0.saturating_sub(position.max(usage.log.first.0))
 }
 
 /// Returns the offset from which no limit has deleted an entry.

@@ -8,8 +8,6 @@ use macula::data_dir::file;
 use macula_proto::UnixMillis;
 use serde::{Deserialize, Serialize};
 
-use crate::health::lag;
-
 pub(crate) const FILE_NAME: &str = "export.json";
 
 /// Time for which rejected and missed readings are a warning.
@@ -87,6 +85,17 @@ impl Progress {
     pub(crate) fn has_missed_recently(&self, now: UnixMillis) -> bool {
         self.missed_at_ms.is_some_and(|at| is_recent(at, now))
     }
+}
+
+/// Returns the number of entries from `position` on, which includes some of those in gaps.
+pub(crate) fn lag(usage: &LogUsage, position: u64) -> u64 {
+    let entries =
+        usage.prefix.as_ref().map_or(u64::MAX, |_| usage.sites.iter().map(|site| site.entries).sum());
+    offsets_from(usage, position).min(entries)
+}
+
+pub(crate) fn offsets_from(usage: &LogUsage, position: u64) -> u64 {
+    usage.log.next.0.saturating_sub(position.max(usage.log.first.0))
 }
 
 const fn is_recent(at_ms: u64, now: UnixMillis) -> bool {

@@ -163,7 +163,7 @@ impl Review {
         let mut lag = 0;
         if let Some(RunningExport { status, usage, .. }) = &self.export {
             let status = status.lock().clone();
-            lag = usage.as_ref().map_or(0, |usage| health::lag(usage, status.confirmed.position));
+            lag = usage.as_ref().map_or(0, |usage| progress::lag(usage, status.confirmed.position));
             findings.extend(health::of_export(&status, usage.as_ref(), now));
         }
         if let Some(metrics) = &self.metrics {
