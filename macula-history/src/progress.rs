@@ -1,11 +1,10 @@
 //! The position from which an export resumes, and its file.
 
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use macula::coordination::LogUsage;
 use macula::data_dir::file;
-use macula_proto::UnixMillis;
+use macula_proto::{Clock as _, SystemClock, UnixMillis};
 use serde::{Deserialize, Serialize};
 
 pub(crate) const FILE_NAME: &str = "export.json";
@@ -103,6 +102,5 @@ const fn is_recent(at_ms: u64, now: UnixMillis) -> bool {
 }
 
 pub(crate) fn now() -> UnixMillis {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixMillis(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+    SystemClock::default().unix()
 }
