@@ -45,7 +45,7 @@ const RESERVED: [&str; 15] = [
     "_stop",
 ];
 
-/// The end of the name of each field with a JSON string, and of no other.
+/// Suffix reserved for fields that hold a JSON string.
 const TEXT_SUFFIX: &str = "_text";
 
 /// Formats the messages of one log, in their order.

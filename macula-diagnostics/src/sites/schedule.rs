@@ -72,8 +72,9 @@ pub struct Schedule {
     reconnected_at: Option<Instant>,
     /// The time of the next check, while this node is cut off.
     cut_off: Option<Instant>,
-    /// This node's own confirmed health with the time of the last sample, and the time since which it has been worse.
+    /// This node's confirmed health, and the time of the last sample.
     own_health: Option<(SiteStatus, Instant)>,
+    /// When the samples became worse than `own_health`.
     own_worse_since: Option<Instant>,
 }
 
@@ -201,8 +202,9 @@ impl Schedule {
         }
     }
 
-    /// Records this node's own health, and returns the confirmed one. As for the others, only a lasting problem counts, unless no
-    /// recent sample shows that it is new.
+    /// Records a sample of this node's health, and returns the status to report.
+    ///
+    /// A worse status must last for `CONFIRMATION_DELAY`. Without a recent sample to compare with, it is reported at once.
     pub fn confirm_own_health(&mut self, health: SiteStatus, now: Instant) -> SiteStatus {
         let recent = self.own_health.filter(|(_, sampled_at)| now < *sampled_at + REPORTED_AFTER);
         let previous = recent.map_or(health, |(previous, _)| previous);
