@@ -277,10 +277,13 @@ impl Outgoing {
 
     /// Drops a message that the broker cannot accept. Reports that less often as the count grows.
     pub(super) fn discard(&mut self, publication: &Publication, why: &str, outbox: &mut Outbox) {
-        outbox.discard(publication.number, Some(DropReason::Rejected));
         if publication.retain {
             self.unqueued.sent(&publication.local_topic);
         }
+        if self.sender.refusals.is_counted(publication) {
+            return outbox.confirm(publication.number, true);
+        }
+        outbox.discard(publication.number, Some(DropReason::Rejected));
         self.refusals += 1;
         if self.refusals.is_power_of_two() {
             report!(

@@ -77,6 +77,8 @@ struct Record {
     /// The value of [`Refusals::progress`] at the latest strike.
     progress: u64,
     refused: u64,
+    /// Whether `refused` includes a message, and not only copies of the retained value.
+    has_lost_message: bool,
     /// Number of further messages to drop unsent.
     skips: u64,
     failed_at: Instant,
@@ -133,11 +135,16 @@ impl Refusals {
         self.record_of(publication).is_some_and(|it| it.skips > 0 && now < it.failed_at + SKIPPING_MAX)
     }
 
+    /// Returns whether a refused message is only a copy of the value of a topic whose losses are counted already.
+    pub(super) fn is_counted(&self, publication: &Publication) -> bool {
+        self.topics.get(&topic_key(&publication.topic)).is_some_and(|record| record.includes(publication))
+    }
+
     /// Records that a message was dropped unsent.
     pub(super) fn skipped(&mut self, publication: &Publication) {
         if let Some(record) = self.topics.get_mut(&topic_key(&publication.topic)) {
             record.skips = record.skips.saturating_sub(1);
-            record.refused += 1;
+            record.count(publication);
             self.has_changed = true;
         }
     }
@@ -236,7 +243,7 @@ impl Refusals {
             record.shown = shown(&publication.topic);
             record.bytes_min = bytes_min(publication);
         }
-        record.refused += 1;
+        record.count(publication);
         record.failed_at = now;
         if record.is_skipping() {
             record.skips = 2 * record.refused;
@@ -283,6 +290,7 @@ impl Refusals {
             strikes: 0,
             progress: self.progress,
             refused: 0,
+            has_lost_message: false,
             skips: 0,
             failed_at: now,
         });
@@ -292,6 +300,15 @@ impl Refusals {
 }
 
 impl Record {
+    const fn includes(&self, publication: &Publication) -> bool {
+        publication.is_value && self.has_lost_message
+    }
+
+    fn count(&mut self, publication: &Publication) {
+        self.refused += u64::from(!self.includes(publication));
+        self.has_lost_message |= !publication.is_value;
+    }
+
     const fn has_failed(&self) -> bool {
         self.is_suspected && (self.is_doubted || self.strikes > 0)
     }

@@ -59,6 +59,20 @@ async fn topics_that_close_the_connection_at_qos_0_are_remembered() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_dropped_retained_message_is_not_counted_again_when_its_value_is_refused() {
+    let house = House::start(Quirks::default(), &mapping("3.1.1", "qos = 1")).await;
+    house.report(30, &["living room"], 1, true).await;
+    house.drained_within(60).await;
+    sleep(Duration::from_mins(11)).await;
+    let connections = house.broker.0.lock().connections;
+    house.reconnect().await;
+    house.drained_within(60).await;
+    assert!(house.broker.0.lock().connections > connections + 1, "the value was not tried");
+    assert_eq!(house.info().dropped, 30);
+    assert!(house.warning().contains("`living room` (30 dropped)"), "{}", house.warning());
+}
+
+#[tokio::test(start_paused = true)]
 async fn topics_that_are_ignored_or_rejected_are_remembered() {
     check_refused_topics("3.1.1", Reaction::Ignore, 1, false).await;
     check_refused_topics("5", Reaction::Code(0x87), 1, false).await;
