@@ -187,14 +187,20 @@ impl Schedule {
         let is_worse = health > node.health.unwrap_or(SiteStatus::Healthy);
         node.worse_since = is_worse.then(|| node.worse_since.unwrap_or(now));
         if let Some(since) = node.worse_since {
-            node.review_at = Some(since + REPORTED_AFTER);
+            node.review_at = node.review_at.max(Some(since + REPORTED_AFTER));
+        }
+        // A brief problem may follow a confirmed one, without changing the status.
+        let has_new_problem = report.failed_checks.iter().any(|check| !earlier.contains(check));
+        if has_new_problem {
+            node.review_at = Some(now + REPORTED_AFTER);
         }
         node.worse_since.take_if(|since| now >= *since + CONFIRMATION_DELAY);
         if node.worse_since.is_none() {
             node.health = Some(health);
         }
         node.review_at.take_if(|at| *at <= now || health == SiteStatus::Healthy);
-        let due = node.worse_since.map(|since| since + CONFIRMATION_DELAY).or(node.review_at);
+        let unconfirmed_since = node.worse_since.or(has_new_problem.then_some(now));
+        let due = unconfirmed_since.map(|since| since + CONFIRMATION_DELAY).or(node.review_at);
         if let Some(due) = due
             && node.asked.take().is_some()
         {
@@ -350,6 +356,14 @@ mod tests {
             let statuses = answer(Schedule::default(), &["disk", "disk", check]);
             assert_eq!(statuses, [(0, Some(Healthy)), (10, Some(Degraded)), (30, Some(last))]);
         }
+    }
+
+    #[test]
+    fn a_brief_problem_does_not_prolong_the_alert_of_an_earlier_one() {
+        let statuses = answer(Schedule::default(), &["config", "config", "durable", ""]);
+        assert_eq!(statuses[2..], [(30, Some(Degraded)), (40, Some(Healthy))]);
+        let statuses = answer(Schedule::default(), &["config", "config", "durable", "durable", ""]);
+        assert_eq!(statuses[3..], [(40, Some(Degraded)), (60, Some(Healthy))]);
     }
 
     #[test]
