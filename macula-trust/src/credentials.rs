@@ -68,6 +68,15 @@ pub struct CertificateRefusal {
     pub is_fatal: bool,
 }
 
+impl CertificateRefusal {
+    /// Judges a peer's refusal of a certificate that this node finds valid.
+    fn by_peer(warning: &CertificateWarning, has_peers: bool) -> Option<Self> {
+        // If other peers agree with this node about the date, the clock of the refusing one is wrong.
+        let is_about_date = matches!(warning, CertificateWarning::Refused { refusal: Refusal::Expired, .. });
+        (!is_about_date || !has_peers).then(|| Self { reason: warning.to_string(), is_fatal: !has_peers })
+    }
+}
+
 /// Explicitly configured paths of credential files, all in PEM format.
 #[derive(Clone, Debug, Default)]
 pub struct CredentialPaths {
@@ -366,8 +375,7 @@ impl CredentialFiles {
         if let Some(refused) = warnings.iter().filter(is_reason).find(is_refusal) {
             return Some(CertificateRefusal { reason: self.with_file(refused), is_fatal: true });
         }
-        let reason = transport.refused_by_peers()?.to_string();
-        Some(CertificateRefusal { reason, is_fatal: transport.peers().is_empty() })
+        CertificateRefusal::by_peer(&transport.refused_by_peers()?, !transport.peers().is_empty())
     }
 
     /// Describes the failure of the last reload, or else the first of `warnings`.
@@ -418,6 +426,17 @@ mod tests {
     use macula_transport::{AddressBook, QuicConfig, TokioClock};
 
     use super::*;
+
+    #[test]
+    fn one_peers_wrong_clock_is_no_problem_of_a_node_that_others_accept() {
+        let is_fatal = |refusal, has_peers| {
+            let warning = CertificateWarning::Refused { refusal, why: String::new(), by: None };
+            CertificateRefusal::by_peer(&warning, has_peers).map(|refusal| refusal.is_fatal)
+        };
+        assert_eq!(is_fatal(Refusal::Expired, true), None);
+        assert_eq!(is_fatal(Refusal::Expired, false), Some(true));
+        assert_eq!(is_fatal(Refusal::UnknownAuthority, true), Some(false));
+    }
 
     #[tokio::test]
     async fn changed_files_are_applied_and_invalid_files_are_ignored() {

@@ -55,14 +55,13 @@ impl PeerRefusals {
         *self.0.lock() = RefusalTable::default();
     }
 
-    /// Returns a warning for the oldest refusal. Revocations take precedence, because renewing the
-    /// certificate does not fix them.
+    /// Returns a warning for the oldest refusal. Revocations come first, because renewing the certificate does not
+    /// fix them. Expiries come last, because the peer's clock may be wrong.
     pub(crate) fn first(&self) -> Option<CertificateWarning> {
         let table = self.0.lock();
-        let (peer, record) = table
-            .by_peer
-            .iter()
-            .min_by_key(|(_, record)| (record.refusal != Refusal::Revoked, record.since))?;
+        let (peer, record) = table.by_peer.iter().min_by_key(|(_, it)| {
+            (it.refusal != Refusal::Revoked, it.refusal == Refusal::Expired, it.since)
+        })?;
         Some(CertificateWarning::by_peer(*peer, record.refusal.clone()))
     }
 }
