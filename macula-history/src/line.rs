@@ -20,8 +20,7 @@ const NAME_BYTES_MAX: usize = 127;
 /// Minimum number of topics whose latest times are remembered.
 const TOPICS_MIN: usize = 20_000;
 
-/// The start of 2025. A clock that shows an earlier time has not been set.
-const EARLIEST_MS: u64 = 1_735_689_600_000;
+const EARLIEST_MS: u64 = UnixMillis::PLAUSIBLE_MIN.0;
 
 /// Maximum time by which an uncertain reading may follow its append. VictoriaMetrics ignores one that is two days ahead.
 const AHEAD_MS_MAX: u64 = 86_400_000;

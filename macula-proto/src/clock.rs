@@ -50,6 +50,12 @@ impl Sub for Timestamp {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct UnixMillis(pub u64);
 
+impl UnixMillis {
+    /// The start of 2025. A clock that shows an earlier time has not been set.
+    #[doc(hidden)]
+    pub const PLAUSIBLE_MIN: Self = Self(1_735_689_600_000);
+}
+
 /// The time at which a message was published.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]

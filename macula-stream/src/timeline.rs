@@ -10,8 +10,7 @@ use std::time::Duration;
 use macula_proto::{PublicationTime, UnixMillis};
 use prost::Message;
 
-/// The start of 2025. A clock that shows an earlier time has not been set.
-pub(crate) const PLAUSIBLE_MIN: u64 = 1_735_689_600_000;
+pub(crate) const PLAUSIBLE_MIN: u64 = UnixMillis::PLAUSIBLE_MIN.0;
 /// Difference in milliseconds up to which two clocks agree.
 pub(crate) const TOLERANCE_MS: i64 = 2_000;
 /// Time that a peer's reading may take to arrive and still confirm a clock.
