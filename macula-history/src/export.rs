@@ -67,11 +67,20 @@ struct Batch {
 }
 
 impl Export {
-    pub(crate) async fn run(self) {
+    /// Reads the argument of [`run`](Self::run), and restores the warnings of the previous run.
+    pub(crate) async fn load(&self) -> Progress {
         let path = self.path.clone();
         let loaded = spawn_blocking(move || path.as_deref().map(Progress::load)).await;
-        let mut settled = loaded.ok().flatten().unwrap_or_default();
-        let mut saved = settled.clone();
+        let saved = loaded.ok().flatten().unwrap_or_default();
+        if saved.is_for(&self.settings.url) {
+            let problem = saved.failure.clone().map(|reason| (Instant::now(), reason));
+            *self.status.lock() = ExportStatus { confirmed: saved.clone(), problem };
+        }
+        saved
+    }
+
+    pub(crate) async fn run(self, mut saved: Progress) {
+        let mut settled = saved.clone();
         loop {
             let Err(problem) = self.attempt(&mut settled, &mut saved).await;
             if self.status.lock().fail(&problem) {
@@ -81,6 +90,7 @@ impl Export {
                     "the export is interrupted, and keeps retrying"
                 );
             }
+            self.save(&settled, &mut saved).await;
             sleep(RETRY_DELAY).await;
         }
     }
@@ -107,6 +117,9 @@ impl Export {
         let mut saved_at = Instant::now();
         let mut idle_at = Some(Instant::now() + IDLE_TIME);
         loop {
+            if saved.failure.is_some() && self.status.lock().problem.is_none() {
+                self.save(settled, saved).await;
+            }
             let settles_at = unsettled.front().map(|(at, _)| *at + SETTLING_TIME);
             tokio::select! {
                 biased;
@@ -178,9 +191,10 @@ impl Export {
     }
 
     async fn save(&self, settled: &Progress, saved: &mut Progress) {
-        let Some(path) = self.path.clone().filter(|_| settled != saved) else { return };
-        saved.clone_from(settled);
-        let progress = settled.clone();
+        let mut progress = settled.clone();
+        progress.failure = self.status.lock().reported_failure().cloned();
+        let Some(path) = self.path.clone().filter(|_| progress != *saved) else { return };
+        saved.clone_from(&progress);
         if let Ok(Err(error)) = spawn_blocking(move || progress.save(&path)).await {
             tracing::warn!(%error, "cannot save the export's position, so a restart will repeat more readings");
         }

@@ -89,6 +89,16 @@ impl Rig {
     }
 
     fn export(&self) -> JoinSet<()> {
+        let export = self.unstarted_export();
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let saved = export.load().await;
+            export.run(saved).await;
+        });
+        task
+    }
+
+    fn unstarted_export(&self) -> Export {
         let settings = Settings {
             url: format!("http://{}/write", self.address),
             log: "readings".into(),
@@ -97,16 +107,13 @@ impl Rig {
             certificate_file: None,
         };
         let log = self.node.log("readings").unwrap();
-        let export = Export {
+        Export {
             log,
             settings,
             path: Some(self.path()),
             status: self.status.clone(),
             metrics: ExportMetrics::default(),
-        };
-        let mut task = JoinSet::new();
-        task.spawn(export.run());
-        task
+        }
     }
 
     fn path(&self) -> PathBuf {
@@ -167,6 +174,24 @@ async fn a_wrong_address_confirms_and_rejects_nothing() {
 
     *rig.mock.fixed.lock() = None;
     until(|| rig.status.lock().confirmed.exported == 1).await;
+}
+
+#[tokio::test]
+async fn a_restart_neither_ends_a_warning_nor_revives_one() {
+    let rig = Rig::new().await;
+    rig.append(&["1"]).await;
+    *rig.mock.fixed.lock() = Some((503, "busy"));
+    let mut export = rig.export();
+    until(|| Progress::load(&rig.path()).failure.is_some()).await;
+    export.shutdown().await;
+    *rig.status.lock() = ExportStatus::default();
+    rig.unstarted_export().load().await;
+    assert!(rig.status.lock().reported_failure().unwrap().contains("busy"));
+
+    *rig.mock.fixed.lock() = None;
+    let _export = rig.export();
+    until(|| Progress::load(&rig.path()).failure.is_none()).await;
+    assert_eq!(rig.mock.distinct(), 1);
 }
 
 #[tokio::test]

@@ -15,9 +15,6 @@ const DAY: Duration = Duration::from_hours(24);
 /// Age of its oldest entry below which a site can count as pushing out its readings early.
 const EARLY: Duration = Duration::from_hours(7 * 24);
 
-/// Time for which an export may fail without a warning, as during a restart of the database.
-const TOLERATED_FAILURE: Duration = Duration::from_secs(20);
-
 /// Maximum number of sites that a warning names.
 const SITES_MAX: usize = 5;
 
@@ -102,7 +99,7 @@ pub(crate) fn of_export(
     let waiting =
         count(usage.map_or(0, |usage| lag(usage, progress.position)), "entry waits", "entries wait");
     let mut findings = vec![match &status.problem {
-        Some((since, problem)) if since.elapsed() >= TOLERATED_FAILURE => Finding::warning(
+        Some(_) if let Some(problem) = status.reported_failure() => Finding::warning(
             HISTORY_CHECK,
             format!("the export fails, and {waiting}: {problem}"),
             "check the database and the keys in the section `history`; the export resumes by itself",

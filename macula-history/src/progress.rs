@@ -38,6 +38,9 @@ pub(crate) struct Progress {
     /// The Unix time in milliseconds and the reason of the last rejection.
     pub(crate) rejection: Option<(u64, String)>,
     pub(crate) missed_at_ms: Option<u64>,
+    /// The failure that `health` has been reporting, which a restart must not interrupt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failure: Option<String>,
 }
 
 impl Progress {
@@ -50,12 +53,16 @@ impl Progress {
         file::replace_own(path, &serde_json::to_vec(self)?)
     }
 
+    pub(crate) fn is_for(&self, url: &str) -> bool {
+        self.url == url
+    }
+
     /// Goes back to the first entry that `url` may lack. That is the oldest if the database or the log is another one.
     pub(crate) fn resume(&mut self, url: &str, usage: &LogUsage) {
         let log = &usage.log;
         let id = log.id.to_string();
         self.was_interrupted |= self.position < self.began_at;
-        if self.url != url || self.log != id {
+        if !self.is_for(url) || self.log != id {
             let (position, began_at, backlog) = (log.first.0, log.next.0, lag(usage, 0));
             *self = Self { url: url.to_owned(), log: id, position, began_at, backlog, ..Self::default() };
         }

@@ -76,7 +76,7 @@ impl History {
         let reviewing = async {
             let mut review = Review::default();
             while let Some(node) = self.node.upgrade() {
-                review.follow_config(&node);
+                review.follow_config(&node).await;
                 review.measure(&node).await;
                 set_history_checks(&node, review.findings());
                 drop(node);
@@ -95,37 +95,38 @@ impl History {
 }
 
 impl Review {
-    fn follow_config(&mut self, node: &Node) {
+    async fn follow_config(&mut self, node: &Node) {
         let wanted = Settings::of(&node.operator().config());
         if wanted.as_ref() == self.export.as_ref().map(|export| &export.settings) {
             return;
         }
         self.measured = None;
-        self.export = wanted.map(|settings| {
-            let metrics = self.metrics.get_or_insert_with(|| {
-                let metrics = ExportMetrics::default();
-                node.operator().add_metrics("history_export", |registry| metrics.register(registry));
-                metrics
-            });
-            let status = Arc::<Mutex<ExportStatus>>::default();
-            let mut task = JoinSet::new();
-            match node.log(&settings.log) {
-                Ok(log) => {
-                    let path =
-                        node.operator().data_dir().map(|directory| directory.join(progress::FILE_NAME));
-                    let export = Export {
-                        log,
-                        settings: settings.clone(),
-                        path,
-                        status: status.clone(),
-                        metrics: metrics.clone(),
-                    };
-                    task.spawn(boxed(export.run()));
-                }
-                Err(error) => _ = status.lock().fail(&error.to_string()),
-            }
-            RunningExport { settings, status, usage: None, _task: task }
+        self.export = None;
+        let Some(settings) = wanted else { return };
+        let metrics = self.metrics.get_or_insert_with(|| {
+            let metrics = ExportMetrics::default();
+            node.operator().add_metrics("history_export", |registry| metrics.register(registry));
+            metrics
         });
+        let status = Arc::<Mutex<ExportStatus>>::default();
+        let mut task = JoinSet::new();
+        match node.log(&settings.log) {
+            Ok(log) => {
+                let export = Export {
+                    log,
+                    settings: settings.clone(),
+                    path: node.operator().data_dir().map(|directory| directory.join(progress::FILE_NAME)),
+                    status: status.clone(),
+                    metrics: metrics.clone(),
+                };
+                let saved = export.load().await;
+                task.spawn(boxed(export.run(saved)));
+            }
+            Err(error) => _ = status.lock().fail(&error.to_string()),
+        }
+        self.export = Some(RunningExport { settings, status, usage: None, _task: task });
+        // The first measurement waits for the group.
+        set_history_checks(node, self.findings());
     }
 
     async fn measure(&mut self, node: &Node) {

@@ -1,5 +1,7 @@
 //! The state of an export, for the health check and the metrics.
 
+use std::time::Duration;
+
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -7,19 +9,27 @@ use tokio::time::Instant;
 
 use crate::progress::Progress;
 
+/// Time for which an export may fail without a warning, as during a restart of the database.
+const TOLERATED_FAILURE: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ExportStatus {
     /// The entries that the database has confirmed.
     pub(crate) confirmed: Progress,
-    /// The time since which all attempts have failed, and the reason for the last failure.
+    /// While all attempts fail, the time from which that is a warning, and the reason for the last failure.
     pub(crate) problem: Option<(Instant, String)>,
 }
 
 impl ExportStatus {
     /// Records a failure, and returns whether it has a new reason.
     pub(crate) fn fail(&mut self, reason: &str) -> bool {
-        let since = self.problem.as_ref().map_or_else(Instant::now, |(since, _)| *since);
-        self.problem.replace((since, reason.to_owned())).is_none_or(|(_, previous)| previous != reason)
+        let warn_at = self.problem.as_ref().map_or_else(|| Instant::now() + TOLERATED_FAILURE, |(at, _)| *at);
+        self.problem.replace((warn_at, reason.to_owned())).is_none_or(|(_, previous)| previous != reason)
+    }
+
+    /// Returns the reason for a failure that has lasted long enough for a warning.
+    pub(crate) fn reported_failure(&self) -> Option<&String> {
+        self.problem.as_ref().filter(|(warn_at, _)| *warn_at <= Instant::now()).map(|(_, reason)| reason)
     }
 }
 
