@@ -45,14 +45,14 @@ use crate::error::CliError;
 
 fn main() -> ExitCode {
     panics::explain_panics();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    macula::tasks::set_thread_upkeep(allocator::release_free_memory);
+    let runtime = match macula::tasks::thread_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             output::say(&format!("error: cannot start the async runtime: {error}"));
             return ExitCode::FAILURE;
         }
     };
-    runtime.spawn(allocator::release_free_memory());
     let outcome = runtime.block_on(async {
         let terminated = signals::terminated_early();
         let cli = Cli::read();

@@ -69,8 +69,7 @@ impl WithGateway for NodeBuilder {
 pub fn open(node: &Node) -> Result<(), GatewayError> {
     let (opened, is_open) = mpsc::sync_channel(1);
     let weak = node.downgrade();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(GatewayError::Thread)?;
+    let runtime = macula::tasks::thread_runtime().map_err(GatewayError::Thread)?;
     let serve = async move {
         let Some(node) = weak.upgrade() else { return };
         // `open` is blocked on the startup result.

@@ -32,7 +32,7 @@ use macula::authorization::{Principal, Right};
 use macula::plugin::{OBJECT_PREFIX, PluginSpec};
 use macula::pubsub::spelling::readable;
 use macula_proto::Backoff;
-use tokio::runtime::{self, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -150,7 +150,7 @@ impl Runner {
         thread.spawn(move || {
             let _finished = finished;
             crate::sys::lower_thread_priority();
-            let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
+            let runtime = match macula::tasks::thread_runtime() {
                 Ok(runtime) => runtime,
                 Err(error) => {
                     return plugin.monitor.set_failure(Some(format!("cannot start a runtime: {error}")));

@@ -384,7 +384,7 @@ impl ObjectTable {
         let packed = &mut self.packed[id.shard().index()];
         let before = packed.bytes();
         if self.unsaved.contains_key(id)
-            || packed.insert(tag(id), id.name.as_str().as_bytes(), &register.to_bytes()).is_none()
+            || packed.insert(tag(id) as u32, id.name.as_str().as_bytes(), &register.to_bytes()).is_none()
         {
             return false;
         }
@@ -400,7 +400,7 @@ impl ObjectTable {
         if before == 0 || id.kind != Kind::Sealed {
             return false;
         }
-        let Some(encoded) = packed.remove(tag(id), id.name.as_str().as_bytes()) else { return false };
+        let Some(encoded) = packed.remove(tag(id) as u32, id.name.as_str().as_bytes()) else { return false };
         self.bytes -= before - packed.bytes();
         unpacked(&encoded).map(|object| self.restore(id.clone(), object)).is_some()
     }

@@ -100,6 +100,7 @@ mod signer;
 pub mod sys;
 #[doc(hidden)]
 pub mod tasks;
+mod thread_upkeep;
 mod ticket_search;
 pub mod tls_files;
 mod transport;

@@ -12,12 +12,20 @@ use std::task::{Context, Poll, ready};
 use macula_proto::erase::BoxFuture;
 use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 
+use crate::thread_upkeep::after_blocking_work;
+#[doc(hidden)]
+pub use crate::thread_upkeep::{set_thread_upkeep, thread_runtime};
+
 type AnyOutput = Box<dyn Any + Send>;
 
 /// Like [`tokio::task::spawn_blocking`].
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     fn spawn(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
-        tokio::task::spawn_blocking(work)
+        tokio::task::spawn_blocking(|| {
+            let output = work();
+            after_blocking_work();
+            output
+        })
     }
     Task { handle: spawn(Box::new(|| Box::new(work()))), output: PhantomData }
 }

@@ -120,7 +120,7 @@ fn run_thread(
     handlers_on: Option<Handle>,
     ready: oneshot::Sender<Result<Node, StartError>>,
 ) {
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    let runtime = match crate::tasks::thread_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
             // Sending fails only if the caller has stopped waiting.
