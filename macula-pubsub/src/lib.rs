@@ -169,7 +169,7 @@ pub use metrics::{
     RefuseReason,
 };
 pub use options::{DurableOptions, LagPolicy, PubSubConfig, PublishOptions, SubscribeOptions, WhenFull};
-pub use outbox::{AttachedMessage, Outbox, ReceiptSender};
+pub use outbox::{AttachedMessage, Outbox, ReceiptSender, RetainedObserver};
 pub use pubsub::{LiveCopy, PubSub};
 pub use retain::digest::PayloadDigest;
 pub use retain::entries::{RetainedEntries, RetainedEntry};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula_proto::{Name, NodeId, PublicationTime};
+use macula_proto::{Name, NodeId, PublicationTime, Realm};
 
 use crate::Payload;
 
@@ -26,7 +26,13 @@ pub trait Outbox: Send + Sync + 'static {
 
     /// Handles the concatenated receipts of a peer.
     fn on_receipts(&self, from: NodeId, receipts: Bytes);
+
+    /// Sets a callback for the retained messages that peers forward in other ways than as attachments.
+    fn observe_retained(&self, _observer: RetainedObserver) {}
 }
+
+/// Takes the realm, topic and payload of a retained message, so that a large payload need not be transferred again for its value.
+pub type RetainedObserver = Box<dyn Fn(&Realm, &Name, &Bytes) + Send + Sync>;
 
 /// Sends a receipt to the publisher of an [`AttachedMessage`].
 pub type ReceiptSender = Arc<dyn Fn(&[u8]) + Send + Sync>;

@@ -173,6 +173,15 @@ impl<T: Transport, D: Directory> PubSub<T, D> {
 
     /// Lets acknowledged messages carry their entries in `outbox`. Call it once, before use.
     pub fn set_outbox(&self, outbox: impl crate::Outbox) {
+        let core = Arc::downgrade(&self.inner.core);
+        outbox.observe_retained(Box::new(move |realm, topic, payload| {
+            if payload.len() > crate::STORED_PAYLOAD_BYTES_MAX
+                && let Some(core) = core.upgrade()
+                && let Some(shared) = core.shared.get()
+            {
+                shared.values.offer_large(realm, topic, payload.clone());
+            }
+        }));
         let _ = self.inner.core.outbox.set(Box::new(outbox));
     }
 

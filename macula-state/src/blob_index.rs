@@ -63,6 +63,10 @@ impl BlobIndex {
         self.0.get(id).map(|entry| entry.record.key)
     }
 
+    pub(super) fn record_of(&self, id: &ObjectId) -> Option<Arc<BlobRecord>> {
+        self.0.get(id).map(|entry| entry.record.clone())
+    }
+
     /// Returns the blobs of all registers but `id`.
     pub(super) fn others(&self, id: &ObjectId) -> Vec<Arc<BlobRecord>> {
         self.0.iter().filter(|(other, _)| *other != id).map(|(_, entry)| entry.record.clone()).collect()

@@ -13,11 +13,14 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::blob_index::{BlobRecord, BlobRole};
+use super::blob_postponement::{Postponement, UplinkSample};
 use super::blob_store::BlobKey;
 use super::blob_transfer::TransferError;
+use super::blobs::BlobSource;
 use super::service::{RealmState, SharedState};
 use crate::error::{HandoverCause, HandoverError};
 use crate::placement::COPIES_MIN;
+use crate::sealed::sealed_id;
 
 /// Maximum number of blobs that are transferred at once.
 const TRANSFERS_MAX: usize = 4;
@@ -28,9 +31,6 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// Number of failed attempts after which a blob counts as under-replicated.
 const FAILURES_TOLERATED: u32 = 3;
 
-/// Rate at which a slow uplink is expected to carry a blob.
-const SLOW_BYTES_PER_SECOND: usize = 16 << 10;
-
 /// The replication progress of one blob.
 #[derive(Default)]
 struct BlobProgress {
@@ -39,19 +39,24 @@ struct BlobProgress {
     /// Number of consecutive failed attempts.
     failures: u32,
     retry_at: Option<Instant>,
+    postponement: Postponement,
 }
 
 impl BlobProgress {
     fn note_attempt(&mut self, is_ok: bool) {
         self.retry_at = (!is_ok).then(|| Instant::now() + RETRY.nth(self.failures));
         self.failures = if is_ok { 0 } else { self.failures.saturating_add(1) };
+        if !is_ok {
+            // A backlog follows an outage.
+            self.postponement.restart_offer();
+        }
     }
 }
 
 impl<T: Transport> SharedState<T> {
     /// Replicates and collects blobs after each tick. Never returns.
     pub(super) async fn maintain_blobs(&self) {
-        // The two loops are separate, so that a slow transfer does not delay freeing space.
+        // The two loops are separate, so that a slow transfer delays neither freeing space nor storing other blobs.
         let replicate = async {
             let mut progress: BTreeMap<Realm, BTreeMap<BlobKey, BlobProgress>> = BTreeMap::new();
             loop {
@@ -65,8 +70,8 @@ impl<T: Transport> SharedState<T> {
         let collect = async {
             loop {
                 self.inner.ticked.notified().await;
-                for realm_state in self.inner.realms.values() {
-                    realm_state.delivered_blobs.lock().expire();
+                for (realm, realm_state) in &self.inner.realms {
+                    self.store_delivered_blobs(realm, realm_state).await;
                     self.collect_blobs(realm_state).await;
                 }
             }
@@ -76,6 +81,20 @@ impl<T: Transport> SharedState<T> {
             () = collect => {}
             () = replicate => {}
         }
+    }
+
+    /// Stores the blobs that have arrived as the payloads of the sites' messages.
+    async fn store_delivered_blobs(&self, realm: &Realm, realm_state: &RealmState) {
+        let names = realm_state.delivered_blobs.lock().names();
+        for name in names {
+            let record = realm_state.replica.lock().blobs.record_of(&sealed_id(&name));
+            if let Some(record) =
+                record.filter(|it| !realm_state.blobs.contains(it.key) && realm_state.is_from_site(it))
+            {
+                self.pull_blob(realm, realm_state, &record, BlobSource::Message).await;
+            }
+        }
+        realm_state.delivered_blobs.lock().expire();
     }
 
     /// Deletes the blobs that no register refers to.
@@ -112,9 +131,7 @@ impl<T: Transport> SharedState<T> {
         for roles in roles.chunks(TRANSFERS_MAX) {
             let mut attempts = Vec::new();
             for role in roles {
-                let before = previous
-                    .remove(&role.record.key)
-                    .unwrap_or_else(|| self.first_progress(realm_state, role));
+                let before = previous.remove(&role.record.key).unwrap_or_default();
                 attempts.push(self.replicate_blob(realm, realm_state, role, before));
             }
             let outcomes = join_all(attempts).await;
@@ -124,12 +141,14 @@ impl<T: Transport> SharedState<T> {
         realm_state.under_replicated_blobs.store(failing, Relaxed);
     }
 
-    /// Postpones a site's offer of a blob that the holders are probably fetching, so that it crosses the uplink once.
-    fn first_progress(&self, realm_state: &RealmState, role: &BlobRole) -> BlobProgress {
-        let is_postponed =
-            self.is_site() && self.blob_store(realm_state, &role.record).contains(role.record.key);
-        let delay = Duration::from_secs((role.record.blob.bytes / SLOW_BYTES_PER_SECOND) as u64);
-        BlobProgress { retry_at: is_postponed.then(|| Instant::now() + delay), ..BlobProgress::default() }
+    fn sample_uplink(&self, holders: &[NodeId]) -> UplinkSample {
+        let transport = &self.inner.transport;
+        // An offer dials a holder that is not connected.
+        let is_responsive = |node: &NodeId| !transport.is_ack_late(node);
+        UplinkSample {
+            sent_bytes: holders.iter().map(|node| transport.sent_bytes(node)).sum(),
+            is_responsive: holders.iter().any(is_responsive),
+        }
     }
 
     /// Fetches a blob that this node should have, or offers one that it has to the holders.
@@ -148,6 +167,13 @@ impl<T: Transport> SharedState<T> {
         progress.confirmed.retain(|node| receivers.contains(node));
         let mut is_ok = true;
         if store.contains(record.key) {
+            let is_unconfirmed = progress.confirmed.is_empty() && !receivers.is_empty();
+            if is_unconfirmed
+                && self.is_site()
+                && progress.postponement.holds_offer(self.sample_uplink(receivers))
+            {
+                return progress;
+            }
             for node in receivers {
                 if progress.confirmed.contains(node) {
                     continue;
@@ -159,10 +185,12 @@ impl<T: Transport> SharedState<T> {
             }
         } else if !Arc::ptr_eq(store, &realm_state.blobs) {
             // The scope fetches the blob.
+        } else if *is_holder && realm_state.is_from_site(record) && progress.postponement.holds_request() {
+            self.pull_blob(realm, realm_state, record, BlobSource::Holders).await;
         } else if *is_holder {
-            is_ok = self.pull_blob(realm, realm_state, record).await;
+            is_ok = self.pull_blob(realm, realm_state, record, BlobSource::Any).await;
         } else if *is_cached && store.has_cache_room(record.blob.bytes) {
-            is_ok = self.pull_blob(realm, realm_state, record).await;
+            is_ok = self.pull_blob(realm, realm_state, record, BlobSource::Any).await;
             // The holders do not depend on a copy that came from them.
             progress.confirmed.extend(receivers);
         }
@@ -174,11 +202,17 @@ impl<T: Transport> SharedState<T> {
     }
 
     /// Fetches and stores a blob. Returns whether that succeeded.
-    async fn pull_blob(&self, realm: &Realm, realm_state: &RealmState, record: &BlobRecord) -> bool {
+    async fn pull_blob(
+        &self,
+        realm: &Realm,
+        realm_state: &RealmState,
+        record: &BlobRecord,
+        source: BlobSource,
+    ) -> bool {
         if !self.make_room(realm_state, record).await || !realm_state.is_within_share(record, None) {
             return false;
         }
-        let Some(content) = self.fetch_blob(realm, realm_state, record).await else { return false };
+        let Some(content) = self.fetch_blob(realm, realm_state, record, source).await else { return false };
         let stored = self.store_blob(realm_state, record, content).await;
         stored
             .inspect_err(|error| tracing::warn!(%error, object = %record.id, "failed to store a replica"))

@@ -7,7 +7,7 @@
 //!
 //! A sealed value refers to its blob by hash and length, so the value's proof covers the blob too. The blob is
 //! written first. Otherwise a writer that fails halfway would replace a readable value with an unreadable one.
-//! A site does not wait for a slow uplink, though, and the holders then fetch the blob from it.
+//! A site does not wait for a slow uplink, though, and `blob_postponement.rs` decides when the blob follows.
 //!
 //! `blob_index.rs` chooses the holders, `blob_transfer.rs` has the protocol, and `blob_maintenance.rs` repairs,
 //! hands over and collects blobs.
@@ -45,7 +45,24 @@ struct Copies {
     is_full: bool,
 }
 
+/// The places in which a missing blob is sought.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BlobSource {
+    /// The payloads of recent messages.
+    Message,
+    Holders,
+    /// Both, and then the value's author.
+    Any,
+}
+
 impl RealmState {
+    /// Returns whether the author of a blob's value is a site that this node serves.
+    pub(super) fn is_from_site(&self, record: &BlobRecord) -> bool {
+        let replica = self.replica.lock();
+        let author = replica.get(&record.id).and_then(|entry| entry.object.author());
+        author.is_some_and(|author| replica.sites.site_of(author).is_some())
+    }
+
     /// Returns whether a blob fits into the share of the site that has written it. Without a `writer`, that is the author
     /// of the register's current value.
     pub(super) fn is_within_share(&self, record: &BlobRecord, writer: Option<&NodeId>) -> bool {
@@ -148,7 +165,7 @@ impl<T: Transport> SharedState<T> {
         if let Some(content) = self.blob_store(realm_state, &record).read(record.key, record.blob).await {
             return Some(content);
         }
-        let content = self.fetch_blob(realm, realm_state, &record).await?;
+        let content = self.fetch_blob(realm, realm_state, &record, BlobSource::Any).await?;
         if self.inner.peers.is_behind_nat() && realm_state.blobs.has_cache_room(content.len()) {
             // The read succeeds even if the offline cache cannot keep the blob.
             let _ = self.store_blob(realm_state, &record, content.clone()).await;
@@ -254,16 +271,20 @@ impl<T: Transport> SharedState<T> {
         realm: &Realm,
         realm_state: &RealmState,
         record: &BlobRecord,
+        source: BlobSource,
     ) -> Option<Bytes> {
         let delivered = realm_state.delivered_blobs.lock().get(&record.id.name, record.blob.bytes);
-        if let Some(content) = delivered {
+        if let Some(content) = delivered.filter(|_| source != BlobSource::Holders) {
             let blob = record.blob;
             let verified = spawn_blocking(move || (BlobRef::of(&content) == blob).then_some(content)).await;
             if let Ok(Some(content)) = verified {
                 return Some(content);
             }
         }
-        if let Some(content) = self.download_blob(realm, realm_state, record).await {
+        if source == BlobSource::Message {
+            return None;
+        }
+        if let Some(content) = self.download_blob(realm, realm_state, record, source).await {
             return Some(content);
         }
         let sides = self.sides().filter(|sides| sides.boundary().store_realm() == realm)?;
@@ -272,7 +293,7 @@ impl<T: Transport> SharedState<T> {
         }
         match sides.mesh.blobs.read(record.key, record.blob).await {
             Some(content) => Some(content),
-            None => self.download_blob(sides.boundary().realm(), sides.mesh, record).await,
+            None => self.download_blob(sides.boundary().realm(), sides.mesh, record, source).await,
         }
     }
 
@@ -282,9 +303,12 @@ impl<T: Transport> SharedState<T> {
         realm: &Realm,
         realm_state: &RealmState,
         record: &BlobRecord,
+        source: BlobSource,
     ) -> Option<Bytes> {
-        let written = self.inner.proofs.get()?.written(realm, &record.id.name, &record.value);
-        let author = written.map(|written| written.by).filter(|_| !self.inner.peers.is_private(realm));
+        let proofs = self.inner.proofs.get()?;
+        let asks_author = source == BlobSource::Any && !self.inner.peers.is_private(realm);
+        let written = asks_author.then(|| proofs.written(realm, &record.id.name, &record.value)).flatten();
+        let author = written.map(|written| written.by);
         let mut tried = BTreeSet::from([self.inner.me]);
         loop {
             let holders = realm_state.replica.lock().placement.blob_holders(record.id.shard());

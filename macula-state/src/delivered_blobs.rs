@@ -1,6 +1,6 @@
 //! Keeps the large payloads of retained messages for a moment, so that a replica need not fetch them as blobs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +30,12 @@ impl DeliveredBlobs {
     pub(crate) fn get(&self, name: &Name, bytes: usize) -> Option<Bytes> {
         let found = self.0.iter().rfind(|(other, content, _)| other == name && content.len() == bytes);
         found.map(|(_, content, _)| content.clone())
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<Name> {
+        let mut names = BTreeSet::new();
+        names.extend(self.0.iter().map(|(name, ..)| name.clone()));
+        names
     }
 
     pub(crate) fn expire(&mut self) {

@@ -24,6 +24,7 @@ mod authorship;
 mod backoff;
 mod blob_index;
 mod blob_maintenance;
+mod blob_postponement;
 mod blob_store;
 mod blob_transfer;
 mod blobs;

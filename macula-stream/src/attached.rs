@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula_proto::{NodeId, wire};
-use macula_pubsub::ReceiptSender;
+use macula_pubsub::{ReceiptSender, RetainedObserver};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -60,6 +60,8 @@ pub(crate) struct AttachedStreams {
     pub(crate) incoming: Mutex<Option<HashMap<NodeId, Vec<Arc<IncomingStream>>>>>,
     /// The time of the first arrival, from which receipts are scheduled.
     pub(crate) epoch: OnceLock<Instant>,
+    /// Tells pub/sub of the retained messages that arrive on a stream, and so do not pass through it.
+    pub(crate) retained_observer: OnceLock<RetainedObserver>,
 }
 
 /// The publisher's end of a stream.
@@ -77,6 +79,7 @@ pub(crate) struct OutgoingStream {
 pub(crate) struct Reservation {
     pub(crate) offset: Offset,
     pub(crate) stored_at: u64,
+    bytes: usize,
     pub(crate) sent_at: Option<Instant>,
     /// The time at which the forwarder takes over.
     pub(crate) due: Instant,
@@ -213,6 +216,7 @@ impl AttachedStreams {
         stream.reserved.push_back(Reservation {
             offset,
             stored_at: entry.stored_at,
+            bytes: entry.message.len(),
             sent_at: None,
             due,
             urgency,
@@ -254,6 +258,9 @@ impl AttachedStreams {
     }
 
     /// Returns the time until which a forwarder has nothing to send, if all entries after the ordinal `sent` are reserved.
+    ///
+    /// On an uplink, it also waits for reserved entries that precede the others, if they are too large to be sent again. Their
+    /// receipt is not postponed.
     pub(crate) fn reserved_until(
         &self,
         owner: &NodeId,
@@ -262,13 +269,16 @@ impl AttachedStreams {
         sent: u64,
     ) -> Option<Instant> {
         let mut outgoing = self.outgoing.lock();
-        let reserved = &mut stream_of(&mut outgoing, owner, id)?.reserved;
+        let OutgoingStream { reserved, is_uplink, .. } = stream_of(&mut outgoing, owner, id)?;
         let sent = sent.max(reader.progress.cursor.ordinal);
         while reserved.front().is_some_and(|first| first.offset.ordinal <= sent) {
             reserved.pop_front();
         }
         let due = reserved.iter().map(|it| it.due).min()?;
-        (sent + reserved.len() as u64 == reader.tail.ordinal && due > Instant::now()).then_some(due)
+        let leading = reserved.iter().zip(sent + 1..).take_while(|(it, next)| it.offset.ordinal == *next);
+        let must_wait = sent + reserved.len() as u64 == reader.tail.ordinal
+            || *is_uplink && leading.map(|(it, _)| it.bytes).sum::<usize>() >= UNRECEIPTED_BYTES_MAX;
+        (must_wait && due > Instant::now()).then_some(due)
     }
 }
 

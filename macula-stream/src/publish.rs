@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime};
-use macula_pubsub::Group;
+use macula_pubsub::{Group, STORED_PAYLOAD_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -347,7 +347,10 @@ impl Recorder {
                         // Zero makes the proxy wait for the durable copy.
                         ordinals.push((owner, if is_next { tag.offset.ordinal } else { 0 }));
                     }
-                    if is_next && self.context.attached.reserve(&owner, tag.reader, reader, entry, urgency) {
+                    let is_reserved =
+                        is_next && self.context.attached.reserve(&owner, tag.reader, reader, entry, urgency);
+                    // Pub/sub must not send a large payload for its retained value if the forwarder sends it anyway.
+                    if is_reserved || entry.message.len() > STORED_PAYLOAD_BYTES_MAX {
                         recorded.index = entry.index;
                     }
                     self.context.wake_forwarder(tag.reader);

@@ -134,6 +134,10 @@ impl Transport for AnyTransport {
         dispatch!(&self.0, inner => inner.is_ack_late(id))
     }
 
+    fn sent_bytes(&self, id: &NodeId) -> u64 {
+        dispatch!(&self.0, inner => inner.sent_bytes(id))
+    }
+
     fn is_in_process(&self) -> bool {
         dispatch!(&self.0, inner => inner.is_in_process())
     }
@@ -313,6 +317,7 @@ trait DynTransport: Send + Sync {
     fn is_connected(&self, id: &NodeId) -> bool;
     fn silent_for(&self, id: &NodeId) -> Option<Duration>;
     fn is_ack_late(&self, id: &NodeId) -> bool;
+    fn sent_bytes(&self, id: &NodeId) -> u64;
     fn is_in_process(&self) -> bool;
     fn hang_up(&self, id: &NodeId);
     fn hang_up_if_dead(&self, id: &NodeId);
@@ -362,6 +367,10 @@ impl<T: HangUp> DynTransport for Boxed<T> {
 
     fn is_ack_late(&self, id: &NodeId) -> bool {
         self.0.is_ack_late(id)
+    }
+
+    fn sent_bytes(&self, id: &NodeId) -> u64 {
+        self.0.sent_bytes(id)
     }
 
     fn is_in_process(&self) -> bool {

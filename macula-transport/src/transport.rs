@@ -171,6 +171,11 @@ pub trait Transport: Clone + Send + Sync + 'static {
         self.silent_for(id).is_some()
     }
 
+    /// Returns the number of bytes that have left for a peer on its current connection, or 0 if that is unknown.
+    fn sent_bytes(&self, _id: &NodeId) -> u64 {
+        0
+    }
+
     /// Returns whether all peers are in this process and the transport reads only tokio's clock.
     ///
     /// If so, higher layers measure leases on tokio's clock too, so that leases work with paused time.

@@ -29,7 +29,7 @@ use crate::send::group::{Member, Pick};
 use crate::send::link::{Link, Offered, TimedFrame};
 use crate::send::plan::Plan;
 use crate::send::progress::Progress;
-use crate::{PayloadError, PublishOptions};
+use crate::{PayloadError, PublishOptions, STORED_PAYLOAD_BYTES_MAX};
 
 /// The recipients of each variant of one message.
 #[derive(Default)]
@@ -84,7 +84,9 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         let outbox = self.core.outbox.get().filter(|_| terms.outbox_index > 0 && !terms.defers_attachments);
         let live = links.clone().map(|link| link.peer());
         let mut wanting = outbox.map(|it| it.uplink_recipients(terms.outbox_index)).unwrap_or_default();
-        wanting.extend(attachments.value_recipient());
+        // A large payload that waits in the outbox brings the value's blob with it.
+        let is_large = content.payload.bytes.len() > STORED_PAYLOAD_BYTES_MAX;
+        wanting.extend(attachments.value_recipient().filter(|_| !is_large || outbox.is_none()));
         let carriers = self.carrier_links(wanting, &live);
         let carrier_header = carriers.first().map(|_| wire::Publish {
             is_carrier: true,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, PublicationTime, Realm, decode, wire};
-use macula_pubsub::{AttachedMessage, Outbox, ReceiptSender};
+use macula_pubsub::{AttachedMessage, Outbox, ReceiptSender, RetainedObserver};
 use prost::Message as _;
 
 use crate::Outgoing;
@@ -120,6 +120,12 @@ impl Outbox for Attacher {
             release(&context, &from, receipt);
         }
     }
+
+    fn observe_retained(&self, observer: RetainedObserver) {
+        if let Some(context) = self.0.upgrade() {
+            context.attached.retained_observer.get_or_init(|| observer);
+        }
+    }
 }
 
 fn decode_or_count(context: &DeliveryContext, encoded: Bytes) -> wire::AttachedEntries {
@@ -159,7 +165,12 @@ fn release(context: &DeliveryContext, from: &NodeId, receipt: &wire::AttachedEnt
     ledger.record_latency(reader, last.sent_at?.elapsed().saturating_sub(postponed));
     let offset = last.offset;
     let next_stored_at = stream.reserved.get(at + 1).unwrap_or(last).stored_at;
+    let reserved_end = offset.ordinal + (stream.reserved.len() - at - 1) as u64;
+    let has_unreserved = ledger.reader(reader).is_some_and(|it| it.tail.ordinal > reserved_end);
     drop((outgoing, ledger));
     context.metrics.forwarded.inc_by(context.store.acknowledge(reader, offset, next_stored_at));
+    if has_unreserved {
+        context.wake_forwarder(reader);
+    }
     Some(())
 }

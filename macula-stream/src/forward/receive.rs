@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula_proto::patterns::matches;
 use macula_proto::{Access, Action, Frame, FrameKind, Name, NodeId, Realm, report, wire};
-use macula_pubsub::Trie;
+use macula_pubsub::{STORED_PAYLOAD_BYTES_MAX, Trie};
 use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -279,6 +279,7 @@ impl<'a> Receiver<'a> {
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
             let is_outdated = self.adoption_version() != invited && *batches.borrow() > 0;
+            self.announce_retained(&entries);
             if is_outdated || !self.store_entries(entries)? {
                 break;
             }
@@ -331,6 +332,15 @@ impl<'a> Receiver<'a> {
                 wire::AttachedEntry { stream: stream.id, ordinal: due.ordinal, tally, sent_ms, time: 0 };
             let receipts = wire::AttachedEntries { entries: vec![receipt], ..Default::default() };
             due.senders.last().inspect(|send| send(&receipts.encode_to_vec()));
+        }
+    }
+
+    /// Passes the large payloads of retained messages to pub/sub, which verifies them against their values.
+    fn announce_retained(&self, entries: &[wire::DurableEntry]) {
+        let Some(observer) = self.context.attached.retained_observer.get() else { return };
+        let large = entries.iter().filter(|entry| entry.message.len() > STORED_PAYLOAD_BYTES_MAX);
+        for content in large.filter_map(|entry| Content::decode(&entry.message)).filter(|it| it.is_retained) {
+            observer(&self.realm, &content.topic, &content.payload.bytes);
         }
     }
 

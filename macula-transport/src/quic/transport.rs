@@ -290,6 +290,11 @@ impl Transport for QuicTransport {
         let link = self.inner.pool.lock().current(id);
         link.is_some_and(|link| link.is_ack_late())
     }
+
+    fn sent_bytes(&self, id: &NodeId) -> u64 {
+        let link = self.inner.pool.lock().current(id);
+        link.map_or(0, |link| link.connection.stats().udp_tx.bytes)
+    }
 }
 
 impl fmt::Debug for QuicTransport {

@@ -129,23 +129,60 @@ async fn collected_readings_cost_less_and_leave_with_an_urgent_one() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_retained_snapshot_crosses_once() {
-    const BYTES: u64 = 100_000;
-    let (fleet, mut device) = start(&VAN).await;
-    // The first message of a connection opens the forwarder's stream, and the second one the lane.
-    send(&mut device, "home/door", 0, false, b"open".to_vec()).await;
+const SNAPSHOT_BYTES: u64 = 100_000;
+
+/// Publishes `count` retained snapshots at once, ends any outage, and waits until the server has the last one as the topic's
+/// value. Returns the traffic as a percentage of their size.
+async fn snapshots(fleet: &Fleet, device: &mut Probe, topic: &str, qos: u8, count: u64) -> u64 {
+    let site = &fleet.sites[0];
+    let recorded_before = recorded(fleet).await;
+    let mut random = rand::rngs::StdRng::seed_from_u64(recorded_before);
+    let mut snapshot = Vec::new();
+    let before = site.network.uplink_bytes();
+    for _ in 0..count {
+        snapshot = Vec::from_iter((0..SNAPSHOT_BYTES).map(|_| random.random::<u8>()));
+        send(device, topic, qos, true, snapshot.clone()).await;
+    }
     sleep(SECOND).await;
-    let mut random = rand::rngs::StdRng::seed_from_u64(1);
-    for (round, qos) in [1, 1, 1, 0].into_iter().enumerate() {
-        let before = fleet.sites[0].network.uplink_bytes();
-        let snapshot = Vec::from_iter((0..BYTES).map(|_| random.random::<u8>()));
-        send(&mut device, "home/camera", qos, true, snapshot.clone()).await;
-        sleep(30 * SECOND).await;
-        let bytes = fleet.sites[0].network.uplink_bytes() - before;
-        assert!(round == 0 || bytes < BYTES * 6 / 5, "{bytes} bytes in round {round}");
-        assert!(retained_at_server(&fleet, "home/camera").await.ends_with(&snapshot));
-        assert_eq!(recorded(&fleet).await, round as u64 + 2);
+    site.reconnect();
+    sleep(MINUTE).await;
+    let after = site.network.uplink_bytes();
+    assert!(retained_at_server(fleet, topic).await.ends_with(&snapshot));
+    assert!(site.network.uplink_bytes() - after < SNAPSHOT_BYTES / 10, "the server had to fetch {topic}");
+    assert_eq!(recorded(fleet).await, recorded_before + count);
+    (after - before) * 100 / (count * SNAPSHOT_BYTES)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retained_snapshot_crosses_once_also_as_the_first_or_in_a_burst() {
+    let (fleet, mut device) = start(&VAN).await;
+    for qos in [1, 0] {
+        let topic = format!("home/camera{qos}");
+        for count in [1, 1, 1, 8] {
+            let percent = snapshots(&fleet, &mut device, &topic, qos, count).await;
+            assert!(percent < 100 + 20 / count.min(2), "{percent} % for {count} at QoS {qos}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retained_snapshot_from_an_outage_crosses_once() {
+    let (fleet, mut device) = start(&VAN).await;
+    for (qos, count) in [(1, 1), (0, 1), (1, 4)] {
+        fleet.sites[0].cut_off();
+        sleep(2 * MINUTE).await;
+        let percent = snapshots(&fleet, &mut device, "home/camera", qos, count).await;
+        // The reconnection itself takes about 50 kB.
+        assert!(percent < 110 + 55 / count, "{percent} % for {count} at QoS {qos}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_collected_snapshot_crosses_once() {
+    let (fleet, mut device) = start(&[VAN[0], VAN[1], VAN[2], ("scope.export_delay", "10s")]).await;
+    for qos in [1, 1, 0] {
+        let percent = snapshots(&fleet, &mut device, "home/camera", qos, 1).await;
+        assert!(percent < 120, "{percent} % at QoS {qos}");
     }
 }
 
