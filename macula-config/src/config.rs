@@ -332,19 +332,27 @@ fn qualified_rule(constraint: &Constraint) -> String {
     format!("`{}`: {}", constraint.keys[0], constraint.rule)
 }
 
+/// Masks the login and the query of a quoted URL that may be malformed, since either can contain a password.
+fn without_credentials(url: &str) -> String {
+    match (url.rfind('@'), url.find('?')) {
+        // It is unclear whether the `@` is in the query or the `?` in the password.
+        (Some(login_end), Some(query)) if query < login_end => "\"…\"".into(),
+        (Some(login_end), Some(query)) => format!("\"…{}?…\"", &url[login_end..query]),
+        (Some(login_end), None) => format!("\"…{}", &url[login_end..]),
+        (None, Some(query)) => format!("{}?…\"", &url[..query]),
+        (None, None) => url.into(),
+    }
+}
+
 fn invalid(key: &'static str, raw: &Raw, rule: String, origin: Origin) -> ConfigError {
     let value = Ticket::redact(&raw.to_string()).into_owned();
-    let value = match value.rsplit_once('@') {
+    let value = if key == TICKET {
         // A mistyped ticket still contains its secret.
-        _ if key == TICKET => value.chars().take(8).chain("…\"".chars()).collect(),
-        // A URL may contain a password.
-        Some((_, host)) if value.contains("://") => format!("\"…@{host}"),
-        _ if value.contains("://")
-            && let Some((address, _)) = value.split_once('?') =>
-        {
-            format!("{address}?…\"")
-        }
-        _ => value,
+        value.chars().take(8).chain("…\"".chars()).collect()
+    } else if value.contains("://") {
+        without_credentials(&value)
+    } else {
+        value
     };
     // A rule may quote the value.
     ConfigError::Invalid { key, value, rule: redacted(&rule), origin }

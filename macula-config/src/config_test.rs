@@ -243,9 +243,12 @@ fn errors_redact_passwords() {
         let error = RawConfig::new().set("log.traces", address).build().unwrap_err().to_string();
         assert!(error.contains("127.0.0.1:4318") && !error.contains("hunter2"), "{error}");
     }
-    let error =
-        RawConfig::new().set("history.export_url", "http://a/write?u=anna&p=hunter2").build().unwrap_err();
-    assert!(!error.to_string().contains("hunter2"), "{error}");
+    for url in
+        ["http://a/write?u=anna&p=hunter2", "http://anna@a/write?p=hunter2", "http://a/?u=a@b&p=hunter2"]
+    {
+        let error = RawConfig::new().set("history.export_url", url).build().unwrap_err();
+        assert!(!error.to_string().contains("hunter2"), "{error}");
+    }
 }
 
 #[test]
