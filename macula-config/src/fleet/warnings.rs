@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use macula_proto::patterns::intersection;
 use macula_proto::spelling::canonical;
 use macula_proto::{NodeId, Realm};
 use macula_trust::policy::{Principal, Right, SCOPE_ROLE_PREFIX};
@@ -108,6 +109,40 @@ impl FleetFile {
         warnings.into_iter().collect()
     }
 
+    /// Returns whether any site gets a value for `key`.
+    pub fn has_key(&self, key: &str) -> bool {
+        self.by_name.keys().any(|name| self.settings_for(name).contains_key(key))
+    }
+
+    /// Describes the prefixes that a server would miss. It has `own_prefix`, and its logs capture the patterns in `captures`.
+    pub fn server_warnings(&self, own_prefix: &str, captures: &[String]) -> Vec<String> {
+        let of_readings = Vec::from_iter(captures.iter().filter(|pattern| !pattern.contains("$fleet")));
+        let mut warnings = BTreeSet::new();
+        for name in self.by_name.keys() {
+            let settings = self.settings_for(name);
+            let Some((Entry { value: Value::Text(prefix), .. }, _)) = settings.get("scope.prefix") else {
+                continue;
+            };
+            let topics = canonical(&format!("{prefix}/#")).into_owned();
+            let is_captured = |pattern: &&String| {
+                intersection(&canonical(pattern), &topics).is_none_or(|it| !it.is_empty())
+            };
+            if !of_readings.is_empty() && !of_readings.iter().any(is_captured) {
+                warnings.insert(format!(
+                    "no log captures the topics under `{prefix}`, which the fleet file has as `scope.prefix`, so the history \
+                     would miss those sites: see `macula_ctl log capture`"
+                ));
+            }
+            if canonical(prefix) != canonical(own_prefix) {
+                warnings.insert(format!(
+                    "the fleet file has `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it would miss those \
+                     sites' reports for its alerts"
+                ));
+            }
+        }
+        warnings.into_iter().collect()
+    }
+
     /// Returns the settings of the sites that have `name`, or that only its final `*` selects.
     fn settings_for(&self, name: &str) -> BTreeMap<&'static str, &(Entry, Raw)> {
         let mut settings = BTreeMap::new();
@@ -156,6 +191,18 @@ mod tests {
                     .unwrap();
             assert_eq!(file.policy_warnings(&policy, &Realm::default()).len(), count, "{prefix}");
         }
+    }
+
+    #[test]
+    fn a_server_must_capture_and_monitor_the_prefix() {
+        let file = FleetFile::parse("f", "[all]\nscope.prefix = 'homes'").unwrap();
+        let count = |prefix, captures: &[&str]| {
+            file.server_warnings(prefix, &Vec::from_iter(captures.iter().map(|it| it.to_string()))).len()
+        };
+        assert_eq!(count("sites", &["sites/#"]), 2);
+        assert_eq!(count("homes", &["sites/#", "homes/+/$fleet/audit"]), 1);
+        assert_eq!(count("homes", &["sites/#", "homes/+/meter/#"]), 0);
+        assert_eq!(count("homes", &[]), 0, "a server without a history misses nothing");
     }
 
     #[test]

@@ -98,9 +98,13 @@ pub(super) async fn delete_consumer(client: &Client, named: Named, consumer: Str
 }
 
 pub(super) async fn captures(client: &Client, scope: &RealmArg) -> Result<(), CliError> {
-    let captures: Vec<Capture> = of_all_logs(client, "/v1/logs/captures", scope).await?;
+    let captures = all_captures(client, scope).await?;
     names::refresh(client).await;
     output::rows(&captures)
+}
+
+pub(super) async fn all_captures(client: &Client, scope: &RealmArg) -> Result<Vec<Capture>, CliError> {
+    of_all_logs(client, "/v1/logs/captures", scope).await
 }
 
 pub(super) async fn consumers(client: &Client, scope: &RealmArg) -> Result<(), CliError> {

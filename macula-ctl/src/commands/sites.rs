@@ -87,8 +87,9 @@ fn notes(sites: &[Site]) -> Vec<String> {
     if servers > 0 {
         summary = format!("{summary}; {}", count(servers, "server"));
     }
-    let unanswered =
-        errors.into_iter().map(|(error, sites)| format!("no status from {}: {error}", first_of(&sites)));
+    let unanswered = errors
+        .into_iter()
+        .map(|(error, sites)| format!("no status from {}: {error}", first_of(&sites, NAMED_MAX)));
     let mut notes: Vec<_> = [summary].into_iter().chain(unanswered).collect();
     notes.extend(settings_problems(sites));
     notes.extend(own_keys(sites));
@@ -106,8 +107,8 @@ fn notes(sites: &[Site]) -> Vec<String> {
     notes
 }
 
-fn first_of(names: &[String]) -> String {
-    let (named, others) = names.split_at(names.len().min(NAMED_MAX));
+pub(super) fn first_of(names: &[String], named_max: usize) -> String {
+    let (named, others) = names.split_at(names.len().min(named_max));
     let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
     format!("{}{more}", named.join(", "))
 }
@@ -121,7 +122,7 @@ pub(super) fn own_keys(sites: &[Site]) -> Vec<String> {
         }
     }
     let describe = |(key, places): (&str, Vec<String>)| {
-        format!("`{key}` is not in the fleet file, but in force at {}", first_of(&places))
+        format!("`{key}` is not in the fleet file, but in force at {}", first_of(&places, NAMED_MAX))
     };
     let mut notes = Vec::from_iter(places.into_iter().map(describe));
     let advice = "give such a key a value in the fleet file, or remove it at the board and restart that";

@@ -14,10 +14,11 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::ROUTE;
-use crate::cli::FleetApply;
+use crate::cli::{FleetApply, RealmArg};
 use crate::client::Client;
 use crate::commands::policy_deployment;
-use crate::commands::sites::{own_keys, settings_problems, settings_word};
+use crate::commands::queues::all_captures;
+use crate::commands::sites::{first_of, own_keys, prefix, settings_problems, settings_word};
 use crate::error::{CliError, Kind};
 use crate::output::{self, count};
 
@@ -109,7 +110,15 @@ impl Update {
         };
         let text = old.prepare_successor(&name, &text, &hash).map_err(|errors| invalid(&errors))?;
         let new = parse(&name, &text)?;
-        for warning in written.warnings().into_iter().chain(policy_warnings(client, &written).await?) {
+        let mut warnings = written.warnings();
+        warnings.extend(policy_warnings(client, &written).await?);
+        if written.has_key("scope.prefix") {
+            // An unavailable group must not stop a change.
+            let captures = all_captures(client, &RealmArg { realm: None }).await.unwrap_or_default();
+            let patterns = Vec::from_iter(captures.into_iter().map(|capture| capture.pattern));
+            warnings.extend(written.server_warnings(&prefix(client).await?, &patterns));
+        }
+        for warning in warnings {
             output::say(&format!("warning: {warning}"));
         }
         remaining_keys(&old, &new).iter().for_each(|note| output::say(note));
@@ -209,12 +218,9 @@ fn differences(old: &SiteValues, new: &SiteValues) -> Vec<String> {
 }
 
 fn describe(changes: &BTreeMap<String, Vec<String>>) -> String {
-    let mut lines = Vec::new();
-    for (change, sites) in changes {
-        let (named, others) = sites.split_at(sites.len().min(NAMED_MAX));
-        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-        lines.push(format!("{change}\n    at {}{more}", named.join(", ")));
-    }
+    let lines = Vec::from_iter(
+        changes.iter().map(|(change, sites)| format!("{change}\n    at {}", first_of(sites, NAMED_MAX))),
+    );
     if lines.is_empty() { "no changes".into() } else { lines.join("\n") }
 }
 
