@@ -119,8 +119,8 @@ async fn publish_acknowledged(
         report.push(format!("stored in the outbox for {}", nodes.join(", ")));
     }
     output::done(&acknowledged, &report.join("\n"))?;
-    if output::is_human_readable()
-        && let Some(line) = super::sites::describe_recipient(client, &topic, &acknowledged).await
+    if let Some(line) = super::sites::describe_recipient(client, &topic, &acknowledged).await
+        && (output::is_human_readable() || line.starts_with("warning:"))
     {
         output::say(&line);
     }
