@@ -93,6 +93,8 @@ impl Admin {
                 .await;
         }));
         tokio::spawn(boxed(shared.rollout.clone().run()));
+        let site = shared.clone();
+        tokio::spawn(boxed(async move { site.site_settings.watch(&site.node).await }));
         tokio::spawn(boxed(shared.history.clone().run()));
         let connections = TaskTracker::new();
         remote::serve(&shared, &connections);

@@ -8,14 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin};
 use macula::data_dir::upgrade;
-use macula::{Config, Node};
+use macula::{Config, Node, WeakNode};
+use macula_proto::erase::boxed;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
+use tokio::time::sleep;
 
+use crate::changes::{self, Answers};
 use crate::documents::digest_of;
 use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 
 const FILE: &str = "assignment.json";
+
+const USERS_FILE_KEY: &str = "gateway.users_file";
 
 /// Maximum number of removed users and replaced passwords that a site remembers.
 const REMOVED_USERS_MAX: usize = 16_384;
@@ -52,15 +57,15 @@ struct Record {
 /// A site's part of the fleet file.
 #[derive(Debug)]
 pub struct SiteSettings {
-    /// Locked while the record is read or changed.
-    record_lock: Mutex<()>,
+    /// Also locked while the record is read or changed.
+    answers: Mutex<Answers>,
 }
 
 impl SiteSettings {
     /// Completes the record of a change that a power cut has interrupted. Blocks on disk I/O.
     pub fn open(node: &Node) -> Self {
         resume(node);
-        Self { record_lock: Mutex::default() }
+        Self { answers: Mutex::default() }
     }
 
     /// Compares the site with its last assignment.
@@ -68,8 +73,24 @@ impl SiteSettings {
     /// # Errors
     /// [`FleetError::Conflict`] if the record cannot be saved.
     pub async fn status(&self, node: &Node) -> Result<AssignmentStatus, FleetError> {
-        let _record = self.record_lock.lock().await;
-        Record::load(node).report(node)
+        let mut answers = self.answers.lock().await;
+        Record::load(node).report(node).inspect(|status| answers.add(status))
+    }
+
+    /// Tells the servers when a change at the site has outdated its [status](Self::status). Runs until the node closes.
+    pub async fn watch(&self, node: &WeakNode) {
+        let Some(closed) = node.upgrade().map(|node| node.closed()) else { return };
+        let watching = async {
+            loop {
+                sleep(changes::CHECK_INTERVAL).await;
+                let mut answers = self.answers.lock().await;
+                let Some(node) = node.upgrade() else { return };
+                if !answers.is_empty() {
+                    answers.announce_change(&node, &Record::load(&node).status(&node));
+                }
+            }
+        };
+        closed.run_until_cancelled(boxed(watching)).await;
     }
 
     /// Puts an assignment into force. `edit_config` must change the node's configuration, or return the reason why it cannot.
@@ -82,7 +103,7 @@ impl SiteSettings {
         assignment: &Assignment,
         edit_config: impl FnOnce(ConfigEdit) -> F,
     ) -> Result<AssignmentStatus, FleetError> {
-        let _record = self.record_lock.lock().await;
+        let mut answers = self.answers.lock().await;
         let mut record = Record::load(node);
         if assignment.version < record.version {
             return Err(FleetError::Conflict("it has a newer version of the file than this server".into()));
@@ -101,19 +122,29 @@ impl SiteSettings {
         files::save(node, FILE, &record)?;
 
         // A withdrawn password must go even if the settings fail.
-        if let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) {
-            gateway.set_user_hashes(&users).map_err(|error| FleetError::Conflict(error.to_string()))?;
-        }
+        set_users(node, &users)?;
         record.users.retain(|user| assignment.users.contains_key(user));
         if has_new_settings {
+            let users_file = node.operator().config().get(USERS_FILE_KEY);
             record.refusal = record.change_settings(node, edit_config).await.err();
+            if node.operator().config().get(USERS_FILE_KEY) != users_file {
+                set_users(node, &users)?;
+            }
         }
         record.attempt = Some(assignment.attempt);
         record.begun_attempt = None;
         record.digest = assignment.digest();
         files::save(node, FILE, &record)?;
-        record.report(node)
+        // Each server asks again when it gets a new file.
+        *answers = Answers::default();
+        record.report(node).inspect(|status| answers.add(status))
     }
+}
+
+/// Writes each user's hashes to the gateway's users file. A user without any is removed.
+fn set_users(node: &Node, users: &[(String, String)]) -> Result<(), FleetError> {
+    let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) else { return Ok(()) };
+    gateway.set_user_hashes(users).map_err(|error| FleetError::Conflict(error.to_string()))
 }
 
 /// Records an attempt that a power cut has interrupted after it had saved its settings. Once they are rolled back, nothing shows
@@ -328,7 +359,7 @@ impl Record {
         }
     }
 
-    /// Returns the keys that are in force only because the board's configuration file has them, with their places there.
+    /// Returns the keys that the board's configuration file or a command at the site has set, with their origins.
     ///
     /// That file began as a copy of `[all]`, so it may have keys that left the fleet file even before the board enrolled.
     fn own_keys(&self, node: &Node) -> BTreeMap<String, String> {
@@ -341,9 +372,10 @@ impl Record {
                 || is_for_enrolment(key)
                 || defaults.check_savable(key).is_err()
                 || keeps_listeners && (is_listener(key) || key == KEEP_LISTENERS_KEY);
+            let unsaved = || operator.get_config(key).ok().filter(|entry| entry.origin == Origin::Runtime);
             if !is_expected
-                && let Ok(entry) = operator.get_config_at_next_start(key)
-                && matches!(entry.origin, Origin::File { .. })
+                && let Some(entry) = unsaved().or_else(|| operator.get_config_at_next_start(key).ok())
+                && matches!(entry.origin, Origin::File { .. } | Origin::Saved | Origin::Runtime)
                 && defaults.get(key) != Ok(entry.value)
             {
                 own.insert(key.to_owned(), entry.origin.to_string());

@@ -54,7 +54,7 @@ pub struct AssignmentStatus {
     pub problem: Option<String>,
     /// Whether the site has received the retained values that the servers hold for its scope.
     pub has_retained_values: bool,
-    /// The keys that the part lacks, but that the board's own configuration file sets, each with its file and line.
+    /// The keys that the part lacks, but that the board itself sets, each with its origin, such as a file and line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_keys: BTreeMap<String, String>,
 }

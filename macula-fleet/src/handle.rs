@@ -74,7 +74,7 @@ pub struct SiteRollout {
     pub state: SettingsState,
     /// The reason for a refusal or a rollback, or why the site cannot get its part.
     pub problem: Option<String>,
-    /// The keys that a current site has [from its own configuration file](FleetRollout::own_keys_of).
+    /// The keys that a current site has [from its own configuration](FleetRollout::own_keys_of).
     pub own_keys: BTreeMap<String, String>,
 }
 
@@ -170,7 +170,7 @@ impl FleetRollout {
         self.rollout.state_of(&self.node.upgrade()?, id)
     }
 
-    /// Returns the keys that a current site's part lacks, but that its own configuration file sets, each with its file and line.
+    /// Returns the keys that a current site's part lacks, but that the board itself sets, each with its origin, such as a file and line.
     pub fn own_keys_of(&self, id: NodeId) -> BTreeMap<String, String> {
         self.rollout.own_keys_of(id)
     }

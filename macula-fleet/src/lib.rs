@@ -15,6 +15,7 @@
 #![warn(missing_debug_implementations)]
 
 mod assignment;
+mod changes;
 mod documents;
 mod error;
 mod files;

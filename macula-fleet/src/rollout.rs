@@ -1,6 +1,6 @@
 //! Brings the fleet file from a server to its sites.
 //!
-//! The file is desired state. A site is asked for the digest of its part whenever it appears, and gets that part if the digest
+//! The file is desired state. A site is asked for the digest of its part whenever it appears or changes, and gets that part if the digest
 //! differs. Its certified scope selects the part. The other key holders get the whole file, and do the same.
 
 mod plan;
@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use self::plan::{Plan, Step};
+use self::plan::{Plan, SiteProgress, Step};
 use self::reports::SavedReports;
 use crate::request::{self, ASSIGNMENT_ROUTE, RequestError};
-use crate::{Assignment, AssignmentStatus, Fleet, FleetError, SettingsState, files, replacement};
+use crate::{Assignment, AssignmentStatus, Fleet, FleetError, SettingsState, changes, files, replacement};
 
 const FLEET_FILE: &str = "fleet.json";
 
@@ -140,7 +140,7 @@ impl Rollout {
         }
     }
 
-    /// Returns the keys that a current site has from its own configuration file.
+    /// Returns the keys that a current site has from its own configuration.
     pub(crate) fn own_keys_of(&self, id: NodeId) -> BTreeMap<String, String> {
         let desired = self.desired.lock();
         let site = desired.sites.sites.get(&id).filter(|site| site.state().0 == SettingsState::Current);
@@ -165,7 +165,16 @@ impl Rollout {
         let lacks_settings = |node: &Node, id| {
             self.state_of(node, id).is_some_and(|(state, _)| state != SettingsState::Current)
         };
-        tokio::join!(review, replacement::run(&self.node, &lacks_settings));
+        let on_change = |id| {
+            let desired = &mut *self.desired.lock();
+            desired.sites.sites.get_mut(&id).into_iter().for_each(SiteProgress::outdate);
+            desired.idle_since = None;
+        };
+        tokio::join!(
+            review,
+            replacement::run(&self.node, &lacks_settings),
+            changes::follow(&self.node, &on_change)
+        );
     }
 
     /// Applies the membership, and starts the requests that are due.

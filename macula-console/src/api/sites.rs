@@ -74,7 +74,7 @@ pub struct Site {
     pub settings: Option<super::SettingsState>,
     /// The reason why the site has refused or rolled back its part, or cannot get it.
     pub settings_problem: Option<String>,
-    /// The keys that a current site's part lacks, but that its own configuration file sets, each with its file and line.
+    /// The keys that a current site's part lacks, but that the board itself sets, each with its origin, such as a file and line.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub own_keys: BTreeMap<String, String>,
     /// Whether an operator has allowed a new board to take this one's place.

@@ -50,6 +50,7 @@ const TEMPLATES = new Map(Object.entries({
   'board_decided replace': 'A new board for {name} was allowed by {user}',
   'board_decided cancel': 'The replacement of {name} was cancelled by {user}',
   fleet_applied: 'A fleet file was applied by {user}',
+  settings_changed: 'The settings or users were changed at the site',
   'policy_deployed false': '{by} deployed a policy',
   'policy_deployed true': '{by} withdrew the policy',
   policy_in_force: 'A policy with {rules} rules is in force',

@@ -288,6 +288,29 @@ fn a_removed_key_that_a_board_has_from_its_image_is_listed_with_its_place() {
 }
 
 #[test]
+fn a_change_at_a_site_shows_without_an_apply_and_users_follow_their_file() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let _van = board(&user, "van", "van");
+    wait_for_settings(&user, &[("current", 1)]);
+    let users = user.home().join("other-users");
+    fs::write(&users, "").unwrap();
+    write(&user, &format!("{FILE}\n[site.van]\ngateway.users_file = '{}'", users.display()));
+    succeeds(&user, "apply");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert!(sensor(&user, "van", "old").is_some());
+
+    user.json(&["--node", "van", "config", "set", "--save", "rpc.cache_enabled", "false"]);
+    fs::write(&users, "").unwrap();
+    let van = || user.json(&["sites", "--cached", "--name", "van"])[0].clone();
+    wait_for_settings(&user, &[("refused", 1)]);
+    assert_eq!(van()["settings_problem"], "the user `sensor` was removed at the site");
+    user.wait_for(&["log", "read", "audit"], "the change", |it| it.to_string().contains("settings_changed"));
+    succeeds(&user, "apply --retry");
+    assert_eq!(van()["own_keys"]["rpc.cache_enabled"], "saved");
+}
+
+#[test]
 fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let user = User::new();
     let server = server(&user, "init");

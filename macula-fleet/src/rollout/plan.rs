@@ -42,6 +42,8 @@ pub(super) struct SiteProgress {
     /// Whether the site's stage has begun.
     is_admitted: bool,
     is_busy: bool,
+    /// Whether the site has changed since the request in progress was sent.
+    is_answer_outdated: bool,
     requests: u32,
     next_request: Option<Instant>,
 }
@@ -99,10 +101,16 @@ impl SiteProgress {
 
     pub(super) fn set_instance(&mut self, instance: Option<u64>) {
         if std::mem::replace(&mut self.instance, instance) != instance {
-            self.is_fresh = false;
-            self.requests = 0;
-            self.next_request = None;
+            self.outdate();
         }
+    }
+
+    /// Makes the server ask the site again, even if an answer is on its way.
+    pub(super) const fn outdate(&mut self) {
+        self.is_fresh = false;
+        self.is_answer_outdated = self.is_busy;
+        self.requests = 0;
+        self.next_request = None;
     }
 
     /// Assumes that the site is trying the settings, since they may cut it off before it can answer.
@@ -113,13 +121,14 @@ impl SiteProgress {
 
     pub(super) fn on_response(&mut self, now: Instant, response: Result<AssignmentStatus, RequestError>) {
         self.is_busy = false;
+        let is_outdated = std::mem::take(&mut self.is_answer_outdated);
         let is_first_answer = response.is_ok() && self.requests == 0;
         self.next_request = (!is_first_answer).then(|| now + BACKOFF.nth(self.requests / 4));
         self.requests = self.requests.saturating_add(1);
         match response {
             Ok(status) => {
                 self.reported = status;
-                self.is_fresh = true;
+                self.is_fresh = !is_outdated;
                 self.rejection = None;
             }
             Err(RequestError::Rejected(reason)) => {

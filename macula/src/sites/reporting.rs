@@ -37,6 +37,7 @@ const AUDITED: &[&str] = &[
     "policy_deployed",
     "remote_change",
     "service_connected",
+    "settings_changed",
     "site_renamed",
     "site_retired",
     "user_changed",
