@@ -166,6 +166,10 @@ impl<T: Transport> SharedState<T> {
             return Some(content);
         }
         let content = self.fetch_blob(realm, realm_state, &record, BlobSource::Any).await?;
+        if realm_state.is_from_site(&record) {
+            // The site's offer would transfer it again.
+            self.offer_blob(realm, name, content.clone());
+        }
         if self.inner.peers.is_behind_nat() && realm_state.blobs.has_cache_room(content.len()) {
             // The read succeeds even if the offline cache cannot keep the blob.
             let _ = self.store_blob(realm_state, &record, content.clone()).await;

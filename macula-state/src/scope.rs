@@ -108,13 +108,19 @@ impl<T: Transport> SharedState<T> {
 
     /// Returns a value that this node has just exported, and the replica that needs it. The caller may pass it to
     /// [`on_sealed`](Self::on_sealed) there, over the connection to that node. Otherwise it is sent within a second.
+    ///
+    /// A value with a blob is returned even if it has been sent, because the replica still needs the message's payload.
     pub fn unsent_export(&self, realm: &Realm, name: &Name) -> Option<(NodeId, Bytes)> {
         let sides = self.sides().filter(|sides| sides.boundary().realm() == realm)?;
-        let replica = sides.mesh.replica.lock();
         let id = sealed_id(name);
-        let peer =
-            replica.follows.upstream_of(&replica.placement, &id).filter(|it| !replica.peers.is_ready(it))?;
-        Some((peer, replica.peers.get(&peer)?.outbox.queued_value(&id)?.clone()))
+        let blob = sides.scope.replica.lock().blobs.key_of(&id);
+        let replica = sides.mesh.replica.lock();
+        let peer = replica.follows.upstream_of(&replica.placement, &id)?;
+        if let Some(record) = replica.blobs.record_of(&id).filter(|record| Some(record.key) == blob) {
+            return Some((peer, record.value.clone()));
+        }
+        let queued = replica.peers.get(&peer)?.outbox.queued_value(&id);
+        queued.filter(|_| !replica.peers.is_ready(&peer)).map(|value| (peer, value.clone()))
     }
 
     /// Sends an [unsent export](Self::unsent_export) now, unless the caller has `sent` it.

@@ -17,6 +17,7 @@ use macula_transport::{LaneMemory, Transport};
 use tokio::time::Instant;
 
 use super::acks::read;
+use crate::STORED_PAYLOAD_BYTES_MAX;
 use crate::compression::Decompressor;
 use crate::deliver::alias::{CachedHeader, TopicAliases};
 use crate::deliver::audience::Delivery;
@@ -115,7 +116,8 @@ impl<T: Transport, D: Directory> Inner<T, D> {
         if is_series && (!cached.incoming.is_plain() || payload.len() > SERIES_BYTES_MAX) {
             return Err(RefuseReason::Malformed);
         }
-        if !is_series && (!entries.is_empty() || !value.is_empty() || !large_value.is_empty()) {
+        let may_be_blob = payload.len() > STORED_PAYLOAD_BYTES_MAX;
+        if !is_series && (!entries.is_empty() || !value.is_empty() || may_be_blob) {
             cached.incoming.content.payload.bytes = payload.clone();
             self.inbox.store_attachments(&cached.incoming, &entries, value, large_value);
             cached.incoming.content.payload.bytes = Bytes::new();

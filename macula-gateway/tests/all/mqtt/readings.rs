@@ -178,6 +178,35 @@ async fn a_retained_snapshot_from_an_outage_crosses_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn without_a_history_a_first_snapshot_crosses_once_and_does_not_wait_for_a_quiet_uplink() {
+    let (fleet, mut device) = start(&VAN).await;
+    fleet.server.node().log("readings").unwrap().stop_capture().await.unwrap();
+    let mut watcher = clean("watcher").to(&fleet.server).await;
+    assert_eq!(watcher.try_subscribe("sites/van/home/watched/+").await, 1);
+    sleep(MINUTE).await;
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    let mut noise = |bytes| Vec::from_iter((0..bytes).map(|_| random.random::<u8>()));
+    let site = &fleet.sites[0];
+    for (topic, qos) in [("home/watched/a", 0), ("home/watched/b", 1), ("home/c", 0), ("home/d", 1)] {
+        send(&mut device, "home/watched/noise", 0, false, noise(10)).await;
+        sleep(SECOND).await;
+        let before = site.network.uplink_bytes();
+        let snapshot = noise(SNAPSHOT_BYTES);
+        send(&mut device, topic, qos, true, snapshot.clone()).await;
+        for _ in 0..5 {
+            send(&mut device, "home/watched/noise", 0, false, noise(4_000)).await;
+            sleep(SECOND).await;
+        }
+        site.cut_off();
+        assert!(retained_at_server(&fleet, topic).await.ends_with(&snapshot), "{topic}");
+        site.reconnect();
+        sleep(MINUTE).await;
+        let bytes = site.network.uplink_bytes() - before;
+        assert!(bytes < SNAPSHOT_BYTES * 3 / 2, "{bytes} bytes for {topic}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_collected_snapshot_crosses_once() {
     let (fleet, mut device) = start(&[VAN[0], VAN[1], VAN[2], ("scope.export_delay", "10s")]).await;
     for qos in [1, 1, 0] {
