@@ -97,12 +97,24 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     }
 }
 
-/// Returns whether the server distrusts its clock during `period`, because that has gone back while the server was off.
+/// Returns whether the server distrusts its clock during `period`, because that has gone back since its data was written.
 fn has_server_fallen_back(history: &History, period: Range<Duration>) -> bool {
     let was_behind =
         history.clock_errors.iter().any(|(host, error)| *host == SERVER && *error < -SETBACK_MAX_SECS);
     let mut wrong = history.during(SERVER, period).filter(|it| it.condition == Condition::WrongClock);
-    was_behind && wrong.any(|it| history.had(SERVER, it.period.start..it.period.start, Condition::is_down))
+    let restarts =
+        || history.during(SERVER, Duration::ZERO..Duration::MAX).filter(|it| it.condition.is_down());
+    let is_across_restart =
+        |at| restarts().any(|restart| (last_written(restart)..=restart.period.end).contains(&at));
+    was_behind && wrong.any(|it| is_across_restart(it.period.start))
+}
+
+/// Returns the time of the data with which a node restarts.
+const fn last_written(restart: &Disturbance) -> Duration {
+    match restart.condition {
+        Condition::Restored(backup) => backup,
+        _ => restart.period.start,
+    }
 }
 
 /// Returns the periods from each restart of the server across which its clock may have gone back, until a peer with a
@@ -110,10 +122,7 @@ fn has_server_fallen_back(history: &History, period: Range<Duration>) -> bool {
 fn distrust_periods(history: &History) -> impl Iterator<Item = Range<Duration>> {
     let is_wrong = |it: &&Disturbance| it.condition == Condition::WrongClock;
     let was_misdated = move |restart: &&Disturbance| {
-        let last_written = match restart.condition {
-            Condition::Restored(backup) => backup,
-            _ => restart.period.start,
-        };
+        let last_written = last_written(restart);
         restart.condition.is_down()
             && history.during(SERVER, last_written..last_written).any(|it| is_wrong(&it))
     };
