@@ -25,6 +25,8 @@ struct Dependency {
     cause: &'static str,
 }
 
+const WITHOUT_SCOPE: &str = "all topics belong to the whole mesh unless `scope.enabled` is true";
+
 const DEPENDENCIES: &[Dependency] = &[
     Dependency {
         keys: &["node.port_mapping"],
@@ -136,9 +138,15 @@ const DEPENDENCIES: &[Dependency] = &[
         cause: "`gateway.filter_subscriptions` is false",
     },
     Dependency {
-        keys: &["scope.name", "scope.prefix", "scope.export", "scope.import", "scope.shared"],
+        keys: &["scope.name", "scope.export", "scope.import", "scope.shared"],
         is_met: |all| all.scope.enabled,
-        cause: "all topics belong to the whole mesh unless `scope.enabled` is true",
+        cause: WITHOUT_SCOPE,
+    },
+    Dependency {
+        keys: &["scope.prefix"],
+        // A server finds its sites' reports under the prefix.
+        is_met: |all| all.scope.enabled || all.fleet.monitor,
+        cause: WITHOUT_SCOPE,
     },
 ];
 

@@ -116,27 +116,29 @@ impl FleetFile {
 
     /// Describes the prefixes that a server would miss. It has `own_prefix`, and its logs capture the patterns in `captures`.
     pub fn server_warnings(&self, own_prefix: &str, captures: &[String]) -> Vec<String> {
-        let of_readings = Vec::from_iter(captures.iter().filter(|pattern| !pattern.contains("$fleet")));
+        let (of_reports, of_readings): (Vec<_>, Vec<_>) =
+            captures.iter().partition(|it| it.contains("$fleet"));
+        let default_prefix = Config::default().scope.prefix.clone();
         let mut warnings = BTreeSet::new();
         for name in self.by_name.keys() {
-            let settings = self.settings_for(name);
-            let Some((Entry { value: Value::Text(prefix), .. }, _)) = settings.get("scope.prefix") else {
-                continue;
+            let prefix = match self.settings_for(name).get("scope.prefix") {
+                Some((Entry { value: Value::Text(prefix), .. }, _)) => prefix,
+                _ => &default_prefix,
             };
-            let topics = canonical(&format!("{prefix}/#")).into_owned();
+            let topics = canonical(&format!("{prefix}/{}/+/#", name.replace('*', "any"))).into_owned();
             let is_captured = |pattern: &&String| {
                 intersection(&canonical(pattern), &topics).is_none_or(|it| !it.is_empty())
             };
-            if !of_readings.is_empty() && !of_readings.iter().any(is_captured) {
-                warnings.insert(format!(
-                    "no log captures the topics under `{prefix}`, which the fleet file has as `scope.prefix`, so the history \
-                     would miss those sites: see `macula_ctl log capture`"
-                ));
+            for (patterns, subject) in [(&of_readings, "readings"), (&of_reports, "audit trail")] {
+                if !patterns.is_empty() && !patterns.iter().any(is_captured) {
+                    warnings.insert(format!(
+                        "no log captures the {subject} of the sites whose `scope.prefix` is `{prefix}`: see `macula_ctl log capture`"
+                    ));
+                }
             }
             if canonical(prefix) != canonical(own_prefix) {
                 warnings.insert(format!(
-                    "the fleet file has `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it would miss those \
-                     sites' reports for its alerts"
+                    "sites get `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it misses their reports for its alerts"
                 ));
             }
         }
@@ -201,8 +203,12 @@ mod tests {
         };
         assert_eq!(count("sites", &["sites/#"]), 2);
         assert_eq!(count("homes", &["sites/#", "homes/+/$fleet/audit"]), 1);
+        assert_eq!(count("homes", &["homes/#", "sites/+/$fleet/audit"]), 1);
+        assert_eq!(count("homes", &["+/alarm", "homes/van/#"]), 1);
         assert_eq!(count("homes", &["sites/#", "homes/+/meter/#"]), 0);
         assert_eq!(count("homes", &[]), 0, "a server without a history misses nothing");
+        let with_default = FleetFile::parse("f", "[all]").unwrap();
+        assert_eq!(with_default.server_warnings("homes", &["homes/#".into()]).len(), 2);
     }
 
     #[test]

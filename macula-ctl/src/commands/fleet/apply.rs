@@ -112,11 +112,12 @@ impl Update {
         let new = parse(&name, &text)?;
         let mut warnings = written.warnings();
         warnings.extend(policy_warnings(client, &written).await?);
-        if written.has_key("scope.prefix") {
+        let own_prefix = prefix(client).await?;
+        if written.has_key("scope.prefix") || own_prefix != Config::default().scope.prefix {
             // An unavailable group must not stop a change.
             let captures = all_captures(client, &RealmArg { realm: None }).await.unwrap_or_default();
             let patterns = Vec::from_iter(captures.into_iter().map(|capture| capture.pattern));
-            warnings.extend(written.server_warnings(&prefix(client).await?, &patterns));
+            warnings.extend(written.server_warnings(&own_prefix, &patterns));
         }
         for warning in warnings {
             output::say(&format!("warning: {warning}"));
