@@ -22,6 +22,9 @@ const FILE: &str = "assignment.json";
 
 const USERS_FILE_KEY: &str = "gateway.users_file";
 
+/// Maximum number of its own users that a site lists.
+const OWN_USERS_MAX: usize = 16;
+
 /// Maximum number of removed users and replaced passwords that a site remembers.
 const REMOVED_USERS_MAX: usize = 16_384;
 
@@ -359,27 +362,40 @@ impl Record {
         }
     }
 
-    /// Returns the keys that the board's configuration file or a command at the site has set, with their origins.
+    /// Returns the keys that the board's configuration file or a command at the site has set, with their origins. A user of the
+    /// site's own appears as `users.NAME`.
     ///
     /// That file began as a copy of `[all]`, so it may have keys that left the fleet file even before the board enrolled.
     fn own_keys(&self, node: &Node) -> BTreeMap<String, String> {
         let operator = node.operator();
         let defaults = Config::default();
         let keeps_listeners = self.keeps_listeners(node);
+        let is_by_command = |origin: &Origin| matches!(origin, Origin::Saved | Origin::Runtime);
         let mut own = BTreeMap::new();
-        for key in defaults.entries().into_iter().map(|entry| entry.key.name) {
+        for running in operator.config_entries() {
+            let key = running.key.name;
             let is_expected = self.settings.contains_key(key)
-                || is_for_enrolment(key)
+                || is_site_only(key)
                 || defaults.check_savable(key).is_err()
                 || keeps_listeners && (is_listener(key) || key == KEEP_LISTENERS_KEY);
-            let unsaved = || operator.get_config(key).ok().filter(|entry| entry.origin == Origin::Runtime);
-            if !is_expected
-                && let Some(entry) = unsaved().or_else(|| operator.get_config_at_next_start(key).ok())
-                && matches!(entry.origin, Origin::File { .. } | Origin::Saved | Origin::Runtime)
-                && defaults.get(key) != Ok(entry.value)
-            {
+            let next = operator.get_config_at_next_start(key).ok();
+            let Some(entry) = Some(running).filter(|it| is_by_command(&it.origin)).or(next) else { continue };
+            let is_default = defaults.get(key) == Ok(entry.value);
+            // The image turns the keys for enrolment on, so their defaults are the exception.
+            let is_own = match is_for_enrolment(key) {
+                true => is_default && is_by_command(&entry.origin),
+                false => {
+                    !is_default
+                        && (is_by_command(&entry.origin) || matches!(entry.origin, Origin::File { .. }))
+                }
+            };
+            if is_own && !is_expected {
                 own.insert(key.to_owned(), entry.origin.to_string());
             }
+        }
+        let users = user_hashes(node).unwrap_or_default().into_iter().map(|(user, _)| user);
+        for user in users.filter(|user| self.users.binary_search(user).is_err()).take(OWN_USERS_MAX) {
+            own.insert(format!("users.{user}"), "users file".into());
         }
         own
     }
@@ -457,6 +473,24 @@ mod tests {
             assert_eq!(record.status(&node).state, SettingsState::Current);
             node.operator().set_config("rpc.cache_enabled", "true").unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_key_that_a_command_has_changed_is_listed_while_it_is_in_force() {
+        let directory = tempfile::tempdir().unwrap();
+        let builder =
+            || Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).set("fleet.report", "true");
+        let own_keys = |node: &Node| Vec::from_iter(Record::default().own_keys(node).into_keys());
+        let node = builder().start().await.unwrap();
+        assert_eq!(own_keys(&node), [""; 0]);
+        let changes = [("fleet.report", "false"), ("routing.k", "4")];
+        node.operator().edit_config(&ConfigEdit::save(changes)).unwrap();
+        assert_eq!(own_keys(&node), ["fleet.report", "routing.k"]);
+        node.shutdown().await;
+
+        let node = builder().start().await.unwrap();
+        node.operator().edit_config(&ConfigEdit::unset(["routing.k"])).unwrap();
+        assert_eq!(own_keys(&node), ["fleet.report", "routing.k"], "it needs a restart");
     }
 
     #[tokio::test]

@@ -301,13 +301,18 @@ fn a_change_at_a_site_shows_without_an_apply_and_users_follow_their_file() {
     assert!(sensor(&user, "van", "old").is_some());
 
     user.json(&["--node", "van", "config", "set", "--save", "rpc.cache_enabled", "false"]);
+    let sensor_line = fs::read_to_string(&users).unwrap();
     fs::write(&users, "").unwrap();
     let van = || user.json(&["sites", "--cached", "--name", "van"])[0].clone();
     wait_for_settings(&user, &[("refused", 1)]);
     assert_eq!(van()["settings_problem"], "the user `sensor` was removed at the site");
     user.wait_for(&["log", "read", "audit"], "the change", |it| it.to_string().contains("settings_changed"));
+    fs::write(&users, sensor_line.replace("sensor:", "extra:")).unwrap();
     succeeds(&user, "apply --retry");
-    assert_eq!(van()["own_keys"]["rpc.cache_enabled"], "saved");
+    assert_eq!(
+        van()["own_keys"],
+        serde_json::json!({ "rpc.cache_enabled": "saved", "users.extra": "users file" })
+    );
 }
 
 #[test]
