@@ -124,6 +124,22 @@ fn a_message_is_repeated_only_with_those_that_followed_it() {
 }
 
 #[test]
+fn an_expired_message_may_come_back_only_after_a_set_clock_and_with_its_successors() {
+    let mut history = history(Role::Hub, SHOP, Topic::Alert);
+    let deliveries = &mut history.clients[CONSUMER].deliveries;
+    let [expired, newer] = [0, 1].map(|it| Delivery { at: at(105), ..deliveries[it].clone() });
+    deliveries.remove(0);
+    deliveries.push(expired);
+    let clock = || (SHOP, Condition::WrongClock, 50..100);
+    let crash = || (SHOP, Condition::Crashed, 102..104);
+    assert!(violations(&mut history, &[clock(), crash()]).contains(&Order));
+    history.clients[CONSUMER].deliveries.push(newer);
+    assert!(!violations(&mut history, &[clock(), crash()]).contains(&Order));
+    assert!(violations(&mut history, &[crash()]).contains(&Order));
+    assert!(violations(&mut history, &[clock()]).contains(&Order));
+}
+
+#[test]
 fn a_full_disk_does_not_excuse_reordering() {
     let mut history = history(Role::Backend, SERVER, Topic::Reading);
     history.clients[CONSUMER].deliveries.reverse();

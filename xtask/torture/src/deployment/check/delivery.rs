@@ -26,6 +26,10 @@ enum Absence {
     Lost,
 }
 
+/// The excuse for a repetition that restores a topic's newest value, and so is not followed by the messages on other topics.
+const STATUS_AFTER_WILL: &str =
+    "a status that an older will has followed (docs/reference/failures.md#retained-values-after-an-outage)";
+
 pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
     let history = findings.history;
     let mut received = BTreeMap::new();
@@ -42,7 +46,7 @@ pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord) {
             match repetition_excuse(history, client, delivery, previous) {
                 Some(limit) => {
                     findings.excuse(limit);
-                    repeats::check(findings, client, at);
+                    repeats::check(findings, client, at, limit == STATUS_AFTER_WILL);
                 }
                 None => {
                     let what = format!("got at {previous:.2?} and {:.2?}", delivery.at);
@@ -264,9 +268,7 @@ fn repetition_excuse(
     };
     let mut between = client.deliveries.iter().filter(|it| (previous..delivery.at).contains(&it.at));
     if client.role.uses_mqtt() && history.partner(origin).is_some() && between.any(is_older_will) {
-        return Some(
-            "a status that an older will has followed (docs/reference/failures.md#retained-values-after-an-outage)",
-        );
+        return Some(STATUS_AFTER_WILL);
     }
     if is_repeated {
         return Some("a gateway that lost its acknowledgements (docs/reference/failures.md#duplicates)");
@@ -326,6 +328,24 @@ fn check_will(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     }
 }
 
+/// Returns whether a message that a set clock may have expired has come back with a crashed gateway's repetitions, of which
+/// `newest` follows it.
+fn has_outlived_expiry(
+    history: &History,
+    client: &ClientRecord,
+    delivery: &Delivery,
+    newest: MessageIndex,
+) -> bool {
+    let message = &history.messages[delivery.message];
+    let of_newest = || client.deliveries.iter().filter(|it| it.message == newest && !it.is_replay);
+    of_newest().next().is_some_and(|first| {
+        message.topic.expires()
+            && history.is_age_unknown(client, message, first.at)
+            && history.had(client.host, first.at..delivery.at, |it| it == Condition::Crashed)
+            && of_newest().any(|it| it.at > first.at && it.at >= delivery.at)
+    })
+}
+
 /// `newest` is the latest message of the same publisher that the client has received.
 fn check_order(
     findings: &mut Findings<'_>,
@@ -356,6 +376,10 @@ fn check_order(
         );
     } else if may_have_expired && message.sent.last() > history.messages[*newest].sent.first() {
         findings.excuse("a resent message whose first copy had expired (docs/reference/failures.md#order)");
+    } else if has_outlived_expiry(history, client, delivery, *newest) {
+        findings.excuse(
+            "a message that a set clock had expired, after a crash (docs/reference/failures.md#order)",
+        );
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (docs/reference/failures.md#restored-nodes)");
     } else if was_on_lost_disk(history, client, message, delivery.at) {

@@ -3,8 +3,8 @@
 use super::{Findings, Violation};
 use crate::deployment::history::{ClientRecord, Condition, Delivery, History, MessageIndex};
 
-/// Checks the client's delivery number `at`, which repeats an earlier one.
-pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord, at: usize) {
+/// Checks the client's delivery number `at`, which repeats an earlier one. With `is_per_topic`, only its own topic has to follow.
+pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord, at: usize, is_per_topic: bool) {
     let history = findings.history;
     let (earlier, later) = client.deliveries.split_at(at);
     let repetition = &later[0];
@@ -24,6 +24,7 @@ pub(super) fn check(findings: &mut Findings<'_>, client: &ClientRecord, at: usiz
             && !follower.topic.expires()
             && follower.acknowledged.is_some()
             && follower.publisher == message.publisher
+            && (!is_per_topic || follower.topic == message.topic)
             && delivery.message > repetition.message
     };
     let is_repeated = |index: MessageIndex| later.iter().any(|it| it.message == index);
