@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
-use macula::config::{ConfigEdit, Origin};
+use macula::config::{ConfigEdit, Origin, Value};
 use macula::data_dir::upgrade;
 use macula::{Config, Node, WeakNode};
 use macula_proto::erase::boxed;
@@ -380,16 +380,13 @@ impl Record {
                 || keeps_listeners && (is_listener(key) || key == KEEP_LISTENERS_KEY);
             let next = operator.get_config_at_next_start(key).ok();
             let Some(entry) = Some(running).filter(|it| is_by_command(&it.origin)).or(next) else { continue };
-            let is_default = defaults.get(key) == Ok(entry.value);
-            // The image turns the keys for enrolment on, so their defaults are the exception.
-            let is_own = match is_for_enrolment(key) {
-                true => is_default && is_by_command(&entry.origin),
-                false => {
-                    !is_default
-                        && (is_by_command(&entry.origin) || matches!(entry.origin, Origin::File { .. }))
-                }
+            let is_set = is_by_command(&entry.origin) || matches!(entry.origin, Origin::File { .. });
+            // The image turns on the flags for enrolment, and may have a prefix.
+            let is_unusual = match is_for_enrolment(key) {
+                true => entry.value == Value::Flag(false),
+                false => defaults.get(key) != Ok(entry.value),
             };
-            if is_own && !is_expected {
+            if is_set && is_unusual && !is_expected {
                 own.insert(key.to_owned(), entry.origin.to_string());
             }
         }

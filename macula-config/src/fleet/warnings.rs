@@ -138,7 +138,7 @@ impl FleetFile {
             }
             if canonical(prefix) != canonical(own_prefix) {
                 warnings.insert(format!(
-                    "sites get `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it misses their reports for its alerts"
+                    "sites get `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it misses their reports of problems and changes"
                 ));
             }
         }
