@@ -199,7 +199,7 @@ mod tests {
     fn a_server_must_capture_and_monitor_the_prefix() {
         let file = FleetFile::parse("f", "[all]\nscope.prefix = 'homes'").unwrap();
         let count = |prefix, captures: &[&str]| {
-            file.server_warnings(prefix, &Vec::from_iter(captures.iter().map(|it| it.to_string()))).len()
+            file.server_warnings(prefix, &Vec::from_iter(captures.iter().map(ToString::to_string))).len()
         };
         assert_eq!(count("sites", &["sites/#"]), 2);
         assert_eq!(count("homes", &["sites/#", "homes/+/$fleet/audit"]), 1);
