@@ -20,8 +20,6 @@ use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 
 const FILE: &str = "assignment.json";
 
-const USERS_FILE_KEY: &str = "gateway.users_file";
-
 /// Maximum number of its own users that a site lists.
 const OWN_USERS_MAX: usize = 16;
 
@@ -128,9 +126,9 @@ impl SiteSettings {
         set_users(node, &users)?;
         record.users.retain(|user| assignment.users.contains_key(user));
         if has_new_settings {
-            let users_file = node.operator().config().get(USERS_FILE_KEY);
+            let users_file = node.operator().config().gateway.users_file.clone();
             record.refusal = record.change_settings(node, edit_config).await.err();
-            if node.operator().config().get(USERS_FILE_KEY) != users_file {
+            if node.operator().config().gateway.users_file != users_file {
                 set_users(node, &users)?;
             }
         }
@@ -336,11 +334,12 @@ impl Record {
         let operator = node.operator();
         // Read before the values, since a rollback ends the trial.
         let is_pending = self.needs_restart(node) || !operator.config_on_trial().is_empty();
+        let present = user_hashes(node);
         let (state, problem) = match (self.missing_changes(node).keys().next(), &self.refusal) {
             (None, _) if !is_pending => match self
                 .missing_user(node)
                 .or_else(|| self.leftovers(node))
-                .or_else(|| self.changed_user(&user_hashes(node)?))
+                .or_else(|| self.changed_user(present.as_ref()?))
             {
                 Some(problem) => (SettingsState::Refused, Some(problem)),
                 None => (SettingsState::Current, None),
@@ -358,7 +357,7 @@ impl Record {
             state,
             problem,
             has_retained_values: operator.has_scope_values(),
-            own_keys: self.own_keys(node),
+            own_keys: self.own_keys(node, &present.unwrap_or_default()),
         }
     }
 
@@ -366,7 +365,7 @@ impl Record {
     /// site's own appears as `users.NAME`.
     ///
     /// That file began as a copy of `[all]`, so it may have keys that left the fleet file even before the board enrolled.
-    fn own_keys(&self, node: &Node) -> BTreeMap<String, String> {
+    fn own_keys(&self, node: &Node, present: &[(String, String)]) -> BTreeMap<String, String> {
         let operator = node.operator();
         let defaults = Config::default();
         let keeps_listeners = self.keeps_listeners(node);
@@ -390,7 +389,7 @@ impl Record {
                 own.insert(key.to_owned(), entry.origin.to_string());
             }
         }
-        let users = user_hashes(node).unwrap_or_default().into_iter().map(|(user, _)| user);
+        let users = present.iter().map(|(user, _)| user);
         for user in users.filter(|user| self.users.binary_search(user).is_err()).take(OWN_USERS_MAX) {
             own.insert(format!("users.{user}"), "users file".into());
         }
@@ -477,7 +476,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let builder =
             || Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).set("fleet.report", "true");
-        let own_keys = |node: &Node| Vec::from_iter(Record::default().own_keys(node).into_keys());
+        let own_keys = |node: &Node| Vec::from_iter(Record::default().own_keys(node, &[]).into_keys());
         let node = builder().start().await.unwrap();
         assert_eq!(own_keys(&node), [""; 0]);
         let changes = [("fleet.report", "false"), ("routing.k", "4")];
