@@ -37,8 +37,8 @@ const ARRIVAL_BYTES: usize = 256;
 /// How long an entry waits for its live message, which may need a lookup or the sync of a retained value first.
 const RESERVATION_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The same on an uplink, where a second copy costs more than the delay.
-const UPLINK_RESERVATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same on an uplink, where a second copy costs more than the delay. It suffices to notice that the uplink is cut.
+const UPLINK_RESERVATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time without a receipt after which an entry is sent again.
 const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -243,6 +243,15 @@ impl AttachedStreams {
             }
         }
         readers
+    }
+
+    /// Extends the reservations on the uplinks to each peer that `is_late`. A second copy would only queue behind the first.
+    pub(crate) fn extend_reservations(&self, by: Duration, is_late: &dyn Fn(&NodeId) -> bool) {
+        for (peer, streams) in &mut *self.outgoing.lock() {
+            for stream in streams.iter_mut().filter(|stream| stream.is_uplink && is_late(peer)) {
+                stream.reserved.iter_mut().for_each(|reservation| reservation.due += by);
+            }
+        }
     }
 
     /// Cancels the reservations whose receipts may be postponed, and returns the readers that must then be forwarded.

@@ -9,11 +9,13 @@
 //! ```
 //!
 //! Each subscription has its own stream. A subscriber whose queue is full ends the stream instead of leaving
-//! data unread, which would use up the flow control window of the whole connection.
+//! data unread, which would use up the flow control window of the whole connection. The streams of a site's uplink share
+//! [one copy](copies) of each message.
 
 mod attach;
 mod barrier;
 mod batch;
+mod copies;
 mod merge;
 mod receive;
 mod route;
@@ -32,6 +34,7 @@ pub(crate) use self::attach::Attacher;
 use self::barrier::Barriers;
 #[cfg(feature = "testing")]
 pub(crate) use self::batch::Batch;
+use self::copies::{KeptCopies, SentCopies};
 pub(crate) use self::receive::receive;
 pub(crate) use self::send::run;
 use crate::DurableError;
@@ -50,6 +53,8 @@ pub(crate) struct Forwarding {
     /// Size of the largest message in the last batch that did not fit, by local reader and publisher. The publisher is
     /// invited again once it does.
     refused_batches: Mutex<BTreeMap<(ReaderId, NodeId), usize>>,
+    sent_copies: SentCopies,
+    kept_copies: KeptCopies,
     /// Wakes the forwarders of unreachable nodes when any peer connects.
     pub(crate) peer_connected: Notify,
 }
@@ -67,6 +72,8 @@ impl Forwarding {
             replacement,
             unclaimed,
             refused_batches: Mutex::default(),
+            sent_copies: SentCopies::default(),
+            kept_copies: KeptCopies::default(),
             peer_connected: Notify::new(),
         }
     }

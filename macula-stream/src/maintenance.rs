@@ -94,6 +94,7 @@ impl Maintenance<'_> {
         let is_responsive = |peer: &NodeId| transport.is_connected(peer) && !transport.is_ack_late(peer);
         let mut ledger = self.context.store.ledger();
         ledger.in_transit = self.context.attached.in_transit(&ledger, &is_responsive);
+        self.context.attached.extend_reservations(TICK, &|peer| transport.is_ack_late(peer));
     }
 
     /// Advances the idle times, and drops the backlogs that have expired. Returns the readers that are to be removed.

@@ -3175,6 +3175,9 @@ pub struct DurableStored {
     /// in the invitation: the subscriber knows fields 3 and 4 of AttachedEntries
     #[prost(bool, tag = "6")]
     pub takes_plain: bool,
+    /// in the invitation: the subscriber knows fields 9 and 10 of DurableEntry
+    #[prost(bool, tag = "7")]
+    pub keeps_copies: bool,
 }
 /// Publish.attached_entries: the entries that the message also is. As the payload of PUBLISHED: those that are on disk.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3236,6 +3239,12 @@ pub struct DurableEntry {
     /// only between nodes of release 0.3: `message` lacks the fields of its PUBLISH
     #[prost(bool, tag = "8")]
     pub is_abridged: bool,
+    /// number of other streams that may refer to `message`, which the subscriber keeps for them
+    #[prost(uint32, tag = "9")]
+    pub references: u32,
+    /// `message` is omitted, because another stream has brought it with this `run` and `sequence`
+    #[prost(bool, tag = "10")]
+    pub is_reference: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DurableMessage {

@@ -13,7 +13,7 @@ use super::SessionError;
 /// Target batch size. Kept small so that a slow, unreliable link can still make progress.
 pub(super) const BATCH_BYTES: usize = 64 * 1024;
 /// Maximum size of a batch before compression, which leaves room for a message of the maximum size.
-const BATCH_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PAYLOAD_BYTES_MAX;
+pub(super) const BATCH_BYTES_MAX: usize = LARGE_PAYLOAD_BYTES_MAX + PAYLOAD_BYTES_MAX;
 /// Maximum number of entries accepted in a batch. The sender's byte limit keeps valid batches below this.
 const ENTRIES_MAX: usize = 4_096;
 /// The fastest level would make a backlog of readings 60 % larger.

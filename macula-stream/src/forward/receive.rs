@@ -1,5 +1,6 @@
 //! The subscriber's side: stores the entries of one stream, and acknowledges them once they are on disk.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::barrier::MARK_BYTES;
-use super::batch::Batch;
+use super::batch::{BATCH_BYTES_MAX, Batch};
+use super::copies::RETENTION;
 use super::transit::TransitMeter;
 use super::{Forwarding, SessionError};
 use crate::attached::{IncomingStream, PendingReceipt};
@@ -249,6 +251,7 @@ impl<'a> Receiver<'a> {
                 stream,
                 keeps_live_copies: false,
                 takes_plain: stream != 0,
+                keeps_copies: batches == 0,
             },
             tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
@@ -268,19 +271,34 @@ impl<'a> Receiver<'a> {
         mut transit: TransitMeter,
     ) -> Result<(), SessionError> {
         let store = &self.context.store;
-        while let Some((batch, sent)) = Batch::receive(rx).await? {
+        let copies = self.forwarding.kept_copies.open(self.from);
+        loop {
+            let received = {
+                let mut receiving = pin!(Batch::receive(rx));
+                match timeout(RETENTION, &mut receiving).await {
+                    Ok(received) => received?,
+                    Err(_) => {
+                        copies.clear();
+                        receiving.await?
+                    }
+                }
+            };
+            let Some((batch, sent)) = received else { break };
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             let last = entries.last().map(|entry| entry.ordinal);
             self.await_own_name(&entries).await;
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
-            if let Some(delay) = sent.map(|sent| transit.measure(sent, Instant::now())) {
-                entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
-            }
+            let delay = sent.map_or(Duration::ZERO, |sent| transit.measure(sent, Instant::now()));
+            copies.keep(&entries, delay);
+            entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
             let is_outdated = self.adoption_version() != invited && *batches.borrow() > 0;
             self.announce_retained(&entries);
-            if is_outdated || !self.store_entries(entries)? {
+            if is_outdated
+                || !copies.restore(&mut entries, BATCH_BYTES_MAX)
+                || !self.store_entries(entries)?
+            {
                 break;
             }
             batches.send_modify(|count| *count += 1);

@@ -10,6 +10,7 @@ use macula_proto::{Name, NodeId, Realm, wire};
 use macula_pubsub::Pattern;
 use tokio::time::Instant;
 
+use super::copies::Referrer;
 use crate::DropReason;
 use crate::context::DeliveryContext;
 use crate::message::{Content, may_expire, reduce_lifetime, with_time};
@@ -181,6 +182,14 @@ impl Route {
         })
     }
 
+    /// Returns the other readers of an entry whose subscriptions are at the same node.
+    pub(super) fn referrers(&self, ledger: &Ledger, entry: &Entry) -> Vec<Referrer> {
+        let is_at_node = |id| ledger.reader(id)?.destination.target().filter(|(node, _)| *node == self.node);
+        let others =
+            entry.tags.iter().filter(|tag| tag.reader != self.reader && is_at_node(tag.reader).is_some());
+        others.map(|tag| (tag.reader, tag.offset.ordinal)).collect()
+    }
+
     fn wants_inherited(&self, context: &DeliveryContext, topic: &Name) -> bool {
         self.patterns.iter().any(|(pattern, is_internal)| {
             pattern.matches(topic)
@@ -217,13 +226,13 @@ impl Route {
             }
             prepared.push(wire::DurableEntry {
                 run: entry.run,
-                sequence: entry.original_index.unwrap_or(entry.index),
+                sequence: entry.sequence(),
                 ordinal: self.ordinal.load(Relaxed),
-                is_abridged: false,
                 is_inherited: own.is_none(),
                 is_shared: is_adopted && entry.offset(self.reader).is_some(),
                 message,
                 publisher: entry.origin.as_ref().map(|origin| origin.publisher().clone()).unwrap_or_default(),
+                ..Default::default()
             });
         }
         prepared

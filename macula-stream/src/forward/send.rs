@@ -1,6 +1,6 @@
 //! The publisher's side: one forwarder for each remote subscription that has a backlog.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::batch::{BATCH_BYTES, Batch};
+use super::copies::{CopySender, Deferred};
 use super::merge::Merge;
 use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
@@ -62,6 +63,12 @@ struct Forwarder<T> {
     reader: ReaderId,
     /// Notified when there are new entries or the window has room again.
     signal: Arc<Notify>,
+}
+
+/// The state that the sending and the acknowledging half of a stream share.
+struct StreamProgress<'a> {
+    window: Mutex<Window>,
+    copies: Option<CopySender<'a>>,
 }
 
 /// The unacknowledged batches of one stream.
@@ -203,7 +210,8 @@ impl<T: Transport> Forwarder<T> {
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        let wire::DurableStored { unix_ms, stream: id, takes_plain, .. } = invitation.header()?;
+        let wire::DurableStored { unix_ms, stream: id, takes_plain, keeps_copies, .. } =
+            invitation.header()?;
         let clock = &self.context.message_clock;
         let theirs = clock.read_reply(unix_ms, route.opened_at.elapsed());
         route.recipient = Recipient::Peer(theirs);
@@ -231,12 +239,14 @@ impl<T: Transport> Forwarder<T> {
         let stream = OutgoingStream { id, reader: self.reader, recipient, opened_at, is_uplink, reserved };
         let attaches = id != 0 && self.context.attached.incoming.lock().is_some();
         let registration = attaches.then(|| self.context.attached.open_outgoing(node, stream));
-        let window = Mutex::default();
-        let acknowledging = self.receive_acknowledgements(route, &mut rx, &window);
+        let shares_copies = keeps_copies && self.leaves_scope(route);
+        let copies = shares_copies.then(|| self.forwarding.sent_copies.open(node, self.reader));
+        let progress = StreamProgress { window: Mutex::default(), copies };
+        let acknowledging = self.receive_acknowledgements(route, &mut rx, &progress);
         tokio::pin!(acknowledging);
         tokio::select! {
             ended = &mut acknowledging => ended,
-            sent = self.send_batches(route, rights, &mut tx, &window) => match sent {
+            sent = self.send_batches(route, rights, &mut tx, &progress) => match sent {
                 // Even if the peer has stopped reading, process its remaining acknowledgements.
                 Ok(()) | Err(SessionError::Stream(_)) => {
                     drop(registration);
@@ -257,7 +267,7 @@ impl<T: Transport> Forwarder<T> {
         route: &Route,
         rights: &mut ReadRights,
         tx: &mut T::Tx,
-        window: &Mutex<Window>,
+        progress: &StreamProgress<'_>,
     ) -> Result<(), SessionError> {
         let draining = tx.draining();
         let mut queues = Merge::front(route.readers());
@@ -266,7 +276,7 @@ impl<T: Transport> Forwarder<T> {
         let clock_lead = self.context.message_clock.lead_of(&route.node);
         let idle_timeout = if self.leaves_scope(route) { UPLINK_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
         while !draining.is_cancelled() {
-            let has_room = window.lock().has_room();
+            let has_room = progress.window.lock().has_room();
             let reserved_until = route.reserved_until(&self.context);
             let entries = match has_room && reserved_until.is_none() {
                 true => queues.read(&self.context.store, BATCH_BYTES).await?,
@@ -287,7 +297,7 @@ impl<T: Transport> Forwarder<T> {
                         && entry.offset(self.reader).unwrap_or_default().messages <= messages_max
                 });
                 let count = within_limit.count();
-                self.send_batch(route, rights, &entries[..count], tx, window).await?;
+                self.send_batch(route, rights, &entries[..count], tx, progress).await?;
                 if count < entries.len() {
                     break;
                 }
@@ -308,14 +318,14 @@ impl<T: Transport> Forwarder<T> {
         rights: &ReadRights,
         entries: &[Arc<Entry>],
         tx: &mut T::Tx,
-        window: &Mutex<Window>,
+        progress: &StreamProgress<'_>,
     ) -> Result<(), SessionError> {
         let Some((first, last)) = entries.first().zip(entries.last()) else { return Ok(()) };
-        let prepared = route.prepare(&self.context, rights, entries);
+        let mut prepared = route.prepare(&self.context, rights, entries);
         let ends = route.ends(entries);
         if prepared.is_empty() {
             // Skipped entries leave their queues together with the entries before them.
-            let mut window = window.lock();
+            let mut window = progress.window.lock();
             match window.batches.back_mut() {
                 Some(previous) => previous.ends.extend(ends),
                 None => self.release(route, &ends, last.stored_at),
@@ -324,13 +334,16 @@ impl<T: Transport> Forwarder<T> {
         }
         let expires = prepared.iter().any(|entry| may_expire(&entry.message));
         let sent = expires.then(|| route.opened_at.elapsed());
+        if let Some(copies) = &progress.copies {
+            self.abridge(route, entries, &mut prepared, copies).await;
+        }
         let mut batch = Batch::encode(&prepared);
         // Also treat the batch as backlog if the clock has jumped backwards since it was stored.
         let is_backlog = self.context.clock.unix().0.abs_diff(first.stored_at) >= BACKLOG_MILLIS;
         if is_backlog || (self.leaves_scope(route) && entries.len() > 1) {
             batch = self.context.store.blocking(|_| Ok(batch.deflate())).await?;
         }
-        window.lock().push(InFlight {
+        progress.window.lock().push(InFlight {
             ends,
             bytes: batch.len(),
             sent_at: Instant::now(),
@@ -344,12 +357,38 @@ impl<T: Transport> Forwarder<T> {
         Ok(())
     }
 
+    /// Omits the messages of a batch that another stream carries, which involves waiting until they have arrived.
+    async fn abridge(
+        &self,
+        route: &Route,
+        entries: &[Arc<Entry>],
+        prepared: &mut [wire::DurableEntry],
+        copies: &CopySender<'_>,
+    ) {
+        let by_key: HashMap<_, _> =
+            entries.iter().map(|entry| ((entry.run, entry.sequence()), entry)).collect();
+        loop {
+            let changed = self.forwarding.sent_copies.changed.notified();
+            let outcome = {
+                let ledger = self.context.store.ledger();
+                let referrers_of =
+                    |key| by_key.get(&key).map(|it| route.referrers(&ledger, it)).unwrap_or_default();
+                let is_queued =
+                    |(id, ordinal)| ledger.reader(id).is_some_and(|it| it.progress.cursor.ordinal < ordinal);
+                copies.abridge(prepared, &referrers_of, &is_queued)
+            };
+            let Err(Deferred(deadline)) = outcome else { return };
+            let _ = timeout_at(deadline, changed).await;
+        }
+    }
+
     async fn receive_acknowledgements(
         &self,
         route: &Route,
         rx: &mut T::Rx,
-        window: &Mutex<Window>,
+        progress: &StreamProgress<'_>,
     ) -> Result<(), SessionError> {
+        let StreamProgress { window, copies } = progress;
         while let Some(frame) = rx.recv().await? {
             let batches = self.read_stored(route, &frame).await?;
             let latency =
@@ -357,6 +396,7 @@ impl<T: Transport> Forwarder<T> {
             self.context.store.ledger().record_latency(self.reader, latency);
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
             self.release(route, &ends, next_stored_at);
+            copies.iter().for_each(|copies| copies.acknowledge(batches));
             self.signal.notify_one();
         }
         Ok(())

@@ -452,6 +452,11 @@ impl Entry {
         Some(self.tags[found].offset)
     }
 
+    /// Returns the number by which peers know the entry within its run.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.original_index.unwrap_or(self.index)
+    }
+
     pub(crate) fn has_message(&self) -> bool {
         !self.message.is_empty()
     }

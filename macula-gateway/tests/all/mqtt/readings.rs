@@ -178,6 +178,47 @@ async fn a_retained_snapshot_from_an_outage_crosses_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_crosses_once_for_the_history_and_the_sessions() {
+    let (fleet, mut device) = start(&VAN).await;
+    let site = &fleet.sites[0];
+    let mut archive = persistent("archive").to(&fleet.server).await;
+    assert_eq!(archive.try_subscribe("sites/van/home/+").await, 1);
+    sleep(MINUTE).await;
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
+    // The reconnection after a cut of 20 s or more takes about 50 kB.
+    for (cut, count, bytes, percent_max) in [
+        (120, 30, 100_000, 110),
+        (2, 1, 100_000, 110),
+        (8, 2, 100_000, 110),
+        (20, 2, 100_000, 135),
+        (120, 900, 2_000, 110),
+    ] {
+        let payloads =
+            Vec::from_iter((0..count).map(|_| Vec::from_iter((0..bytes).map(|_| random.random::<u8>()))));
+        let recorded_before = recorded(&fleet).await;
+        let before = site.network.uplink_bytes();
+        site.cut_off();
+        sleep(SECOND * cut / 2).await;
+        for payload in &payloads {
+            send(&mut device, "home/camera", 1, false, payload.clone()).await;
+            assert_eq!(device.next().await[0], 0x40);
+        }
+        sleep(SECOND * cut / 2).await;
+        site.reconnect();
+        for payload in &payloads {
+            archive.readable().await;
+            let packet = archive.next().await;
+            let header = packet.strip_suffix(&payload[..]).expect("the next message");
+            archive.send(0x40, &header[header.len() - 3..][..2]).await;
+        }
+        sleep(MINUTE).await;
+        assert_eq!(recorded(&fleet).await, recorded_before + count);
+        let percent = (site.network.uplink_bytes() - before) * 100 / (count * bytes);
+        assert!(percent < percent_max, "{percent} % for {count} messages in a cut of {cut} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_history_a_first_snapshot_crosses_once_and_does_not_wait_for_a_quiet_uplink() {
     let (fleet, mut device) = start(&VAN).await;
     fleet.server.node().log("readings").unwrap().stop_capture().await.unwrap();
