@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use macula::gateway::HandoverStep;
+use macula::membership::{Event, EventReceiver};
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::{Node, NodeId, WeakNode};
-use tokio::time::sleep;
+use tokio::time::timeout;
 
 use crate::AssignmentStatus;
 use crate::request::{self, ASSIGNMENT_ROUTE};
@@ -20,9 +21,24 @@ pub(crate) type LacksSettings<'a> = &'a (dyn Fn(&Node, NodeId) -> bool + Sync);
 pub(crate) async fn run(node: &WeakNode, lacks_settings: LacksSettings<'_>) {
     let mut assigned = Vec::new();
     while let Some(node) = node.upgrade() {
+        let marked = node.operator().mesh().replaced_boards();
+        let events = node.member_events();
         replace_boards(node, lacks_settings, &mut assigned).await;
-        sleep(REPLACEMENT_INTERVAL).await;
+        // A board uploads its sessions as it stops, and their clients may be about to get newer messages from the new one.
+        let _ = timeout(REPLACEMENT_INTERVAL, departure(events, &marked)).await;
     }
+}
+
+/// Waits until one of the `boards` leaves the mesh or is declared dead.
+async fn departure(mut events: EventReceiver, boards: &[(NodeId, String)]) {
+    while let Ok(event) = events.recv().await {
+        if let Event::Left(member) | Event::Confirmed(member) = event
+            && boards.iter().any(|(id, _)| *id == member.id())
+        {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Retires each marked board whose successor has its settings and the scope's retained values. `assigned` are the

@@ -266,6 +266,39 @@ async fn commands_on_a_board_that_has_stopped_before_it_was_marked_are_counted()
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_commands_of_an_old_board_that_returns_late_precede_those_that_still_wait() {
+    for valve_is_back in [false, true] {
+        let (world, server) = World::start().await;
+        let old_lan = world.lan(1);
+        let old = working_board(&world, &server, &old_lan).await;
+        let id = old.node().node_id();
+        set_uplink(&old_lan, false).await;
+        stop(old, &old_lan).await;
+        mark(&server, id).await;
+        let new = new_board(&world, &server, &world.lan(2)).await;
+        drop(subscriber(&new, persistent("valve"), "valve/set").await);
+        sleep(MINUTE).await;
+        let assigning = server.node().operator();
+        assigning
+            .assign_durable(server.node().realm(), id, GATEWAY_SUBSCRIPTION, new.node().node_id())
+            .await
+            .unwrap();
+        send_commands(&server, 2..4).await;
+        sleep(10 * SECOND).await;
+        if valve_is_back {
+            assert_eq!(received(&mut persistent("valve").to(&new).await).await, commands(2..4));
+        }
+
+        set_uplink(&old_lan, true).await;
+        stop(settled(board(&world, &old_lan, "old")).await, &old_lan).await;
+        replace(&server, id, &new).await;
+        let expected = commands(if valve_is_back { 0..2 } else { 0..4 });
+        assert_eq!(received(&mut persistent("valve").to(&new).await).await, expected);
+        assert_eq!(lost(&server), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_last_report_of_a_failed_board_names_its_waiting_commands() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
