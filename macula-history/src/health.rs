@@ -41,8 +41,12 @@ const fn age(then: UnixMillis, now: UnixMillis) -> Duration {
     Duration::from_millis(now.0.saturating_sub(then.0))
 }
 
-/// Describes a captured log. `has_sites` tells whether its capture includes the topics of several sites.
-pub(crate) fn of_log(usage: &LogUsage, has_sites: bool, now: UnixMillis) -> Vec<Finding<&'static str>> {
+/// Describes a captured log. `sites_prefix` is set if its capture includes the topics of several sites, and precedes their names.
+pub(crate) fn of_log(
+    usage: &LogUsage,
+    sites_prefix: Option<&str>,
+    now: UnixMillis,
+) -> Vec<Finding<&'static str>> {
     let log = &usage.log;
     let name = &log.log;
     let span = span_held(usage, now);
@@ -56,13 +60,23 @@ pub(crate) fn of_log(usage: &LogUsage, has_sites: bool, now: UnixMillis) -> Vec<
         let room = room.unwrap_or(Duration::MAX).min(log.retention.age.unwrap_or(DAY * 3_650));
         message += &format!(", and has room for {} at this rate", describe_span(Some(room)));
     }
-    if has_sites && usage.prefix.is_none() {
+    if sites_prefix.is_some() && usage.prefix.is_none() {
         message += &format!(
             "; once all servers are upgraded for good, `macula_ctl log share {name}` compresses it, and keeps one site from pushing \
              out the others' entries"
         );
     }
     let mut findings = vec![Finding::ok(HISTORY_CHECK, message)];
+    if let Some((shared, current)) = usage.prefix.as_deref().zip(sites_prefix).filter(|(a, b)| a != b) {
+        findings.push(Finding::warning(
+            HISTORY_CHECK,
+            format!(
+                "log {name} is shared by the sites under `{shared}`, so those under `{current}` have one share together, and `log \
+                 delete-site` leaves their entries"
+            ),
+            format!("run `macula_ctl log stop-capture {name}`, and give them a new log with `log capture` and `log share`"),
+        ));
+    }
     for site in crowded_sites(&usage.sites, now).into_iter().take(SITES_MAX) {
         let holds = describe_span(Some(age(site.oldest, now)));
         let site = spelling::level(&site.site);
@@ -178,6 +192,19 @@ mod tests {
         assert_eq!(crowded(&[("new", 1, false), ("shop", 30, false)]), "");
         assert_eq!(crowded(&[("van", 3, true), ("shop", 4, true), ("hut", 900, false)]), "");
         assert_eq!(crowded(&[("van", 100, true), ("hut", 900, false)]), "");
+    }
+
+    #[tokio::test]
+    async fn a_log_that_is_shared_under_another_prefix_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let node =
+            macula::Node::builder().listen("127.0.0.1:0").data_dir(directory.path()).start().await.unwrap();
+        let log = node.log("readings").unwrap();
+        log.capture("homes.#").await.unwrap();
+        log.share_by_site().await.unwrap();
+        let usage = log.usage().await.unwrap();
+        let findings = |prefix| of_log(&usage, prefix, UnixMillis(0)).len();
+        assert_eq!([None, Some("sites"), Some("homes")].map(findings), [1, 1, 2]);
     }
 
     #[test]

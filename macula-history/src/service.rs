@@ -50,8 +50,8 @@ struct Review {
     export: Option<RunningExport>,
     /// `None` until the first export.
     metrics: Option<ExportMetrics>,
-    /// The captured logs, each with whether it has the topics of several sites.
-    logs: Vec<(LogUsage, bool)>,
+    /// The captured logs, each with the scopes' prefix if it has the topics of several sites.
+    logs: Vec<(LogUsage, Option<String>)>,
     /// The time of the last complete measurement, and the number of appends that it has seen.
     measured: Option<(Instant, u64)>,
 }
@@ -148,7 +148,8 @@ impl Review {
                 patterns::intersection(&pattern, &format!("{prefix}.{site}.#"))
                     .is_some_and(|it| !it.is_empty())
             };
-            self.logs.push((usage, pattern.starts_with(&prefix) && includes("a") && includes("b")));
+            let has_sites = pattern.starts_with(&prefix) && includes("a") && includes("b");
+            self.logs.push((usage, has_sites.then(|| prefix.clone())));
         }
         if let Some(export) = &mut self.export
             && let Ok(log) = node.log(&export.settings.log)
@@ -159,8 +160,11 @@ impl Review {
 
     fn findings(&self) -> Vec<Finding<&'static str>> {
         let now = progress::now();
-        let mut findings: Vec<_> =
-            self.logs.iter().flat_map(|(usage, has_sites)| health::of_log(usage, *has_sites, now)).collect();
+        let mut findings: Vec<_> = self
+            .logs
+            .iter()
+            .flat_map(|(usage, prefix)| health::of_log(usage, prefix.as_deref(), now))
+            .collect();
         let mut lag = 0;
         if let Some(RunningExport { status, usage, .. }) = &self.export {
             let status = status.lock().clone();
