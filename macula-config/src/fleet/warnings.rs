@@ -125,11 +125,17 @@ impl FleetFile {
                 Some((Entry { value: Value::Text(prefix), .. }, _)) => prefix,
                 _ => &default_prefix,
             };
-            let topics = canonical(&format!("{prefix}/{}/+/#", name.replace('*', "any"))).into_owned();
-            let is_captured = |pattern: &&String| {
-                intersection(&canonical(pattern), &topics).is_none_or(|it| !it.is_empty())
-            };
-            for (patterns, subject) in [(&of_readings, "readings"), (&of_reports, "audit trail")] {
+            for (patterns, subject, levels) in
+                [(&of_readings, "readings", "+/#"), (&of_reports, "audit trail", "$fleet/audit")]
+            {
+                let topics =
+                    canonical(&format!("{prefix}/{}/{levels}", name.replace('*', "any"))).into_owned();
+                let is_captured = |pattern: &&String| {
+                    let pattern = canonical(pattern);
+                    // A pattern that selects one topic under any prefix is not the history.
+                    let is_selective = levels == "+/#" && pattern.starts_with('*') && !pattern.ends_with('#');
+                    !is_selective && intersection(&pattern, &topics).is_none_or(|it| !it.is_empty())
+                };
                 if !patterns.is_empty() && !patterns.iter().any(is_captured) {
                     warnings.insert(format!(
                         "no log captures the {subject} of the sites whose `scope.prefix` is `{prefix}`: see `macula_ctl log capture`"
@@ -138,7 +144,7 @@ impl FleetFile {
             }
             if canonical(prefix) != canonical(own_prefix) {
                 warnings.insert(format!(
-                    "sites get `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it misses their reports of problems and changes"
+                    "sites get `{prefix}` as `scope.prefix`, but this server has `{own_prefix}`, so it misses their reports of problems"
                 ));
             }
         }
@@ -206,6 +212,9 @@ mod tests {
         assert_eq!(count("homes", &["homes/#", "sites/+/$fleet/audit"]), 1);
         assert_eq!(count("homes", &["+/alarm", "homes/van/#"]), 1);
         assert_eq!(count("homes", &["sites/#", "homes/+/meter/#"]), 0);
+        assert_eq!(count("homes", &["sites/#", "+/+/alarm"]), 1);
+        assert_eq!(count("homes", &["+/+/#", "+/+/$fleet/audit"]), 0);
+        assert_eq!(count("homes", &["homes/#", "sites/+/$fleet/audit", "homes/+/$fleet/health"]), 1);
         assert_eq!(count("homes", &[]), 0, "a server without a history misses nothing");
         let with_default = FleetFile::parse("f", "[all]").unwrap();
         assert_eq!(with_default.server_warnings("homes", &["homes/#".into()]).len(), 2);

@@ -14,7 +14,7 @@ pub(crate) async fn describe_recipient(
 ) -> Option<String> {
     let prefix = canonical(&prefix(client).await.ok()?).to_string();
     let topic = canonical(topic);
-    let (name, _) = topic.strip_prefix(&prefix)?.strip_prefix('.')?.split_once('.')?;
+    let name = topic.strip_prefix(&prefix)?.strip_prefix('.')?.split('.').next()?;
     describe(&filter::all(client, true).await.ok()?, name, result)
 }
 
