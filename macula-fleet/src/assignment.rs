@@ -119,7 +119,7 @@ impl SiteSettings {
         let has_new_settings =
             record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
         record.note_removals(&user_hashes(node).unwrap_or_default(), assignment);
-        let users = record.begin(node, assignment, has_new_settings);
+        let mut users = record.begin(node, assignment, has_new_settings);
         files::save(node, FILE, &record)?;
 
         // A withdrawn password must go even if the settings fail.
@@ -129,6 +129,9 @@ impl SiteSettings {
             let users_file = node.operator().config().gateway.users_file.clone();
             record.refusal = record.change_settings(node, edit_config).await.err();
             if node.operator().config().gateway.users_file != users_file {
+                // A file that was in use before may have users that were removed meanwhile.
+                let present = user_hashes(node).unwrap_or_default();
+                users.extend(record.returned_users(&present).map(|(user, _)| (user.clone(), String::new())));
                 set_users(node, &users)?;
             }
         }
@@ -137,7 +140,7 @@ impl SiteSettings {
         record.digest = assignment.digest();
         files::save(node, FILE, &record)?;
         // Each server asks again when it gets a new file.
-        *answers = Answers::default();
+        answers.clear();
         record.report(node).inspect(|status| answers.add(status))
     }
 }
@@ -190,7 +193,7 @@ impl Record {
 
     /// Describes a password that differs from the file's, or a removed user that is back with its password.
     fn changed_user(&self, present: &[(String, String)]) -> Option<String> {
-        if let Some((user, _)) = self.returned_user(present) {
+        if let Some((user, _)) = self.returned_users(present).next() {
             return Some(format!("the user `{user}` has left the file, but is back at the site"));
         }
         let (_, expected) = self.digest.split_once('.')?;
@@ -199,14 +202,20 @@ impl Record {
             // A second line for a user is a change too.
             hashes.entry(user.clone()).or_default().push_str(line);
         }
+        if let Some(user) = self.users.iter().find(|user| !hashes.contains_key(*user)) {
+            return Some(format!("the user `{user}` is missing from the site's users file"));
+        }
         (digest_of(self.attempt?, &hashes) != expected).then(|| "a password was changed at the site".into())
     }
 
-    fn returned_user<'a>(&self, present: &'a [(String, String)]) -> Option<&'a (String, String)> {
+    fn returned_users<'a>(
+        &self,
+        present: &'a [(String, String)],
+    ) -> impl Iterator<Item = &'a (String, String)> {
         let removed = BTreeSet::from_iter(&self.removed_users);
         present
             .iter()
-            .find(|it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
+            .filter(move |it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
     }
 
     /// Remembers the users that an assignment removes or changes, both as the file had them and as they are `present`.
@@ -361,7 +370,7 @@ impl Record {
         }
     }
 
-    /// Returns the keys that the board's configuration file or a command at the site has set, with their origins. A user of the
+    /// Returns the keys that the board's configuration file, its environment or a command has set, with their origins. A user of the
     /// site's own appears as `users.NAME`.
     ///
     /// That file began as a copy of `[all]`, so it may have keys that left the fleet file even before the board enrolled.
@@ -379,7 +388,8 @@ impl Record {
                 || keeps_listeners && (is_listener(key) || key == KEEP_LISTENERS_KEY);
             let next = operator.get_config_at_next_start(key).ok();
             let Some(entry) = Some(running).filter(|it| is_by_command(&it.origin)).or(next) else { continue };
-            let is_set = is_by_command(&entry.origin) || matches!(entry.origin, Origin::File { .. });
+            let is_set =
+                is_by_command(&entry.origin) || matches!(entry.origin, Origin::File { .. } | Origin::Env(_));
             // The image turns on the flags for enrolment, and may have a prefix.
             let is_unusual = match is_for_enrolment(key) {
                 true => entry.value == Value::Flag(false),
@@ -452,7 +462,7 @@ mod tests {
             record.note_removals(&[], &Assignment { users, ..Assignment::default() });
         }
         assert_eq!(
-            ["1", "2", "set at the site"].map(|hash| record.returned_user(&[user(hash)]).is_some()),
+            ["1", "2", "set at the site"].map(|hash| record.returned_users(&[user(hash)]).next().is_some()),
             [true, true, false]
         );
     }

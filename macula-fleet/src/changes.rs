@@ -1,25 +1,17 @@
 //! Tells the servers of a change at a site, so that they need not poll its status.
 //!
-//! The site compares its state with the answers that it has given, and adds an entry to its audit trail when they differ. A server
-//! that gets the entry asks again. It misses those that wait in the outbox, so the site repeats the entry until it is asked.
+//! The site compares its state with the answers that it has given, and counts each difference in a tag of its membership record.
+//! A server asks again when that tag changes.
 
 use std::time::Duration;
 
-use macula::{Node, NodeId, WeakNode};
+use macula::Node;
 use macula_proto::report;
-use macula_proto::spelling::canonical;
-use serde::Deserialize;
-use tokio::time::sleep;
 
 use crate::{AssignmentStatus, SettingsState};
 
 /// Interval between a site's comparisons. A users file can be edited without any event.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(15);
-
-/// Maximum number of repetitions outside outages. An older server never reacts.
-const REPEATS_MAX: u8 = 3;
-
-const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(30);
 
 /// The statuses that the servers have of this site.
 #[derive(Debug, Default)]
@@ -27,13 +19,8 @@ pub(crate) struct Answers {
     last: Option<AssignmentStatus>,
     /// Whether an earlier answer, which may have gone to another server, differs from `last`.
     has_other: bool,
-    /// Number of times that the last change is announced again, unless a server asks first.
-    repeats: u8,
-}
-
-#[derive(Deserialize)]
-struct AuditEntry {
-    event: String,
+    /// Number of changes that this run has announced.
+    changes: u64,
 }
 
 impl Answers {
@@ -43,12 +30,18 @@ impl Answers {
 
     pub(crate) fn add(&mut self, status: &AssignmentStatus) {
         self.has_other |= self.replace(status);
-        self.repeats = 0;
+    }
+
+    /// Forgets the earlier answers, because each server is about to ask again.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { changes: self.changes, ..Self::default() };
     }
 
     /// Reports the site's `status` if a server may have another one.
     pub(crate) fn announce_change(&mut self, node: &Node, status: &AssignmentStatus) {
-        if self.take_change(status, node.operator().cut_off().is_some()) {
+        if self.take_change(status) {
+            self.changes += 1;
+            node.operator().proxy().set_settings_changes(self.changes);
             report!(
                 node.operator().admin_events(),
                 Info,
@@ -59,14 +52,8 @@ impl Answers {
         }
     }
 
-    fn take_change(&mut self, status: &AssignmentStatus, is_cut_off: bool) -> bool {
-        if self.replace(status) | std::mem::take(&mut self.has_other) {
-            self.repeats = REPEATS_MAX;
-            return true;
-        }
-        let is_repeated = self.repeats > 0 && !is_cut_off;
-        self.repeats -= u8::from(is_repeated);
-        is_repeated
+    fn take_change(&mut self, status: &AssignmentStatus) -> bool {
+        self.replace(status) | std::mem::take(&mut self.has_other)
     }
 
     /// Records a status, and returns whether the previous one differs. A server keeps asking a pending site anyway.
@@ -74,28 +61,6 @@ impl Answers {
         let status = AssignmentStatus { has_retained_values: false, ..status.clone() };
         status.state != SettingsState::Pending
             && self.last.replace(status.clone()).is_some_and(|last| last != status)
-    }
-}
-
-/// Calls `on_change` for each site that announces a change, until the node is dropped.
-pub(crate) async fn follow(node: &WeakNode, on_change: &(dyn Fn(NodeId) + Sync)) {
-    while let Some(running) = node.upgrade() {
-        let prefix = running.operator().config().scope.prefix.clone();
-        let pattern = format!("{}.*.{}", canonical(&prefix), canonical("$fleet/audit"));
-        let subscribed = running.subscribe(&pattern).await;
-        drop(running);
-        match subscribed {
-            Ok(mut entries) => {
-                while let Some(message) = entries.recv().await {
-                    let entry = serde_json::from_slice::<AuditEntry>(&message.payload);
-                    if entry.is_ok_and(|entry| entry.event == "settings_changed") {
-                        on_change(message.publisher);
-                    }
-                }
-            }
-            Err(error) => tracing::debug!(%error, "cannot follow the changes at the sites; retrying"),
-        }
-        sleep(RESUBSCRIBE_DELAY).await;
     }
 }
 
@@ -109,11 +74,11 @@ mod tests {
         AssignmentStatus { state, ..AssignmentStatus::default() }
     }
 
-    /// Returns whether the site announces a change at each of the `checks` that follow its `answers`, during an outage.
+    /// Returns whether the site announces a change at each of the `checks` that follow its `answers`.
     fn announced<const N: usize>(answers: &[SettingsState], checks: [SettingsState; N]) -> [bool; N] {
         let mut given = Answers::default();
         answers.iter().for_each(|state| given.add(&status(*state)));
-        checks.map(|state| given.take_change(&status(state), true))
+        checks.map(|state| given.take_change(&status(state)))
     }
 
     #[test]
@@ -121,18 +86,5 @@ mod tests {
         assert_eq!(announced(&[Pending, Current], [Current, Pending, Current]), [false; 3]);
         assert_eq!(announced(&[Current], [Refused, Refused, Current]), [true, false, true]);
         assert_eq!(announced(&[Current, Refused], [Refused, Refused]), [true, false], "two servers differ");
-    }
-
-    #[test]
-    fn a_change_is_repeated_after_an_outage_until_a_server_asks() {
-        let mut given = Answers::default();
-        given.add(&status(Current));
-        let outages = [true, true, false, false, false, false];
-        let repeated = outages.map(|is_cut_off| given.take_change(&status(Refused), is_cut_off));
-        assert_eq!(repeated, [true, false, true, true, true, false]);
-
-        assert!(given.take_change(&status(Current), false));
-        given.add(&status(Current));
-        assert!(!given.take_change(&status(Current), false));
     }
 }

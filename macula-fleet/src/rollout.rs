@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use self::plan::{Plan, SiteProgress, Step};
+use self::plan::{Plan, Step};
 use self::reports::SavedReports;
 use crate::request::{self, ASSIGNMENT_ROUTE, RequestError};
-use crate::{Assignment, AssignmentStatus, Fleet, FleetError, SettingsState, changes, files, replacement};
+use crate::{Assignment, AssignmentStatus, Fleet, FleetError, SettingsState, files, replacement};
 
 const FLEET_FILE: &str = "fleet.json";
 
@@ -165,16 +165,7 @@ impl Rollout {
         let lacks_settings = |node: &Node, id| {
             self.state_of(node, id).is_some_and(|(state, _)| state != SettingsState::Current)
         };
-        let on_change = |id| {
-            let desired = &mut *self.desired.lock();
-            desired.sites.sites.get_mut(&id).into_iter().for_each(SiteProgress::outdate);
-            desired.idle_since = None;
-        };
-        tokio::join!(
-            review,
-            replacement::run(&self.node, &lacks_settings),
-            changes::follow(&self.node, &on_change)
-        );
+        tokio::join!(review, replacement::run(&self.node, &lacks_settings));
     }
 
     /// Applies the membership, and starts the requests that are due.
@@ -257,6 +248,7 @@ impl DesiredState {
                 self.sites.sites.entry(member.id()).or_default();
             }
         }
+        let changes = node.operator().proxy().settings_changes();
         let mut sites = Vec::new();
         self.sites.sites.retain(|id, site| {
             let Some(scope) = scope_of(node, id) else { return false };
@@ -266,6 +258,7 @@ impl DesiredState {
                 site.names = names;
             }
             site.set_instance(instances.get(id).copied());
+            site.set_changes(changes.get(id).copied().unwrap_or(0));
             sites.push((scope, *id));
             true
         });

@@ -207,6 +207,22 @@ pub fn version_of(tags: &Tags) -> Option<&str> {
     tags.get(VERSION_TAG).map(String::as_str).filter(is_valid)
 }
 
+/// Returns whether a release is older than 0.5.0.
+pub fn precedes_0_5(release: &str) -> bool {
+    let mut numbers = release.split('.').map(|number| number.parse::<u64>().unwrap_or(0));
+    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < (0, 5)
+}
+
+/// Adds a tag if it fits within the membership limits, and returns whether it did.
+pub fn add_tag(tags: &mut Tags, name: &str, value: String) -> bool {
+    let bytes: usize = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let has_room = tags.len() < crate::TAGS_MAX && bytes + name.len() + value.len() <= crate::TAGS_BYTES_MAX;
+    if has_room {
+        tags.insert(name.into(), value);
+    }
+    has_room
+}
+
 #[cfg(test)]
 mod tests {
     use macula_proto::{Contact, Timestamp};

@@ -316,6 +316,24 @@ fn a_change_at_a_site_shows_without_an_apply_and_users_follow_their_file() {
 }
 
 #[test]
+fn a_site_without_reports_shows_its_changes_and_an_earlier_users_file_revives_nobody() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let _van = board(&user, "van", "van");
+    let users = user.home().join("other-users");
+    fs::write(&users, "").unwrap();
+    let other_file = format!("gateway.users_file = '{}'", users.display());
+    for (gone, file) in [("'x'", ""), ("'x'", &other_file), ("[]", &other_file), ("[]", "")] {
+        write(&user, &format!("{FILE}\n[site.van]\nfleet.report = false\nusers.gone = {gone}\n{file}"));
+        succeeds(&user, "apply");
+        wait_for_settings(&user, &[("current", 1)]);
+    }
+    assert!(!user.json(&["--node", "van", "user", "list"]).to_string().contains("gone"));
+    user.json(&["--node", "van", "user", "remove", "sensor"]);
+    wait_for_settings(&user, &[("refused", 1)]);
+}
+
+#[test]
 fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let user = User::new();
     let server = server(&user, "init");

@@ -37,6 +37,8 @@ pub(super) struct SiteProgress {
     is_rejection_repeated: bool,
     /// The site's run, while it is alive.
     instance: Option<u64>,
+    /// Number of changes that the site has announced in that run.
+    changes: u64,
     /// Whether `reported` is from that run. A card may have been restored before it.
     is_fresh: bool,
     /// Whether the site's stage has begun.
@@ -94,6 +96,7 @@ impl SiteProgress {
             wanted,
             reported: std::mem::take(&mut self.reported),
             instance: self.instance,
+            changes: self.changes,
             is_busy: self.is_busy,
             ..Self::default()
         };
@@ -105,8 +108,14 @@ impl SiteProgress {
         }
     }
 
+    pub(super) const fn set_changes(&mut self, changes: u64) {
+        if std::mem::replace(&mut self.changes, changes) != changes {
+            self.outdate();
+        }
+    }
+
     /// Makes the server ask the site again, even if an answer is on its way.
-    pub(super) const fn outdate(&mut self) {
+    const fn outdate(&mut self) {
         self.is_fresh = false;
         self.is_answer_outdated = self.is_busy;
         self.requests = 0;

@@ -18,7 +18,7 @@ use macula_transport::runtime::anywhere;
 
 use crate::gateway::{HANDOVER_PROCEDURE, SESSIONS_PROCEDURE, WILLS_PROCEDURE};
 use crate::node::wiring::scope::ScopeTag;
-use crate::node::wiring::tags::{GATEWAY_TAG, WILLS_TAG, set_reserved};
+use crate::node::wiring::tags::{GATEWAY_TAG, SETTINGS_TAG, WILLS_TAG, set_reserved};
 use crate::{Answer, BoxFuture, Error, Node, Operator, Publish};
 
 /// Timeout for looking up a topic's subscribers.
@@ -133,6 +133,17 @@ impl Proxy<'_> {
             set_reserved(core, WILLS_TAG, Some(self.realm_tag()));
         }
         Ok(registration)
+    }
+
+    /// Publishes the number of changes to this site's settings and users.
+    pub fn set_settings_changes(self, count: u64) {
+        set_reserved(&self.node.inner.core, SETTINGS_TAG, Some(count.to_string()));
+    }
+
+    /// Returns the number that each member has [published](Self::set_settings_changes) in its current run.
+    pub fn settings_changes(self) -> BTreeMap<NodeId, u64> {
+        let members = self.node.inner.core.membership.members();
+        members.iter().filter_map(|it| Some((it.id(), it.tags.get(SETTINGS_TAG)?.parse().ok()?))).collect()
     }
 
     /// Serves [`HANDOVER_PROCEDURE`].

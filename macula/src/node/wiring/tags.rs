@@ -1,9 +1,9 @@
 //! Publishes the node's tags, including the reserved ones that carry its name, network, release and policy.
 
 use macula_config::check;
-pub(crate) use macula_membership::names::version_of;
-use macula_membership::names::{NAME_TAG, VERSION_TAG};
-use macula_membership::{Membership, SEGMENT_TAG, TAGS_BYTES_MAX, TAGS_MAX, TIERS_TAG, Tags, tiers_tag};
+use macula_membership::names::{NAME_TAG, VERSION_TAG, add_tag};
+pub(crate) use macula_membership::names::{precedes_0_5, version_of};
+use macula_membership::{Membership, SEGMENT_TAG, TIERS_TAG, Tags, tiers_tag};
 use macula_proto::NETWORK_TAG;
 use macula_proto::sort::CollectTree as _;
 
@@ -32,6 +32,9 @@ pub(crate) const GATEWAY_TAG: &str = "@gw";
 /// The reserved tag that identifies the realm in which a server keeps the wills of sites.
 pub(crate) const WILLS_TAG: &str = "@wills";
 
+/// The reserved tag with which a site counts the changes of its settings and users that no server has made.
+pub(crate) const SETTINGS_TAG: &str = "@set";
+
 /// Publishes the configured tags, the node's name and the tag that marks it as a replica of shared state.
 pub(crate) fn apply(
     core: &Core,
@@ -46,9 +49,8 @@ pub(crate) fn apply(
     let mut tags = published_tags(config, replica_tag);
     let current = core.membership.local().tags;
     let network = core.transport.as_quic().map(|quic| quic.watch_network().borrow().to_string());
-    let policy = current.get(POLICY_TAG).cloned();
+    let kept = |name| (name, current.get(name).cloned());
     let version = core.transport.as_quic().map(|_| env!("CARGO_PKG_VERSION").to_owned());
-    let standby = current.get(STANDBY_TAG).cloned();
     // Only the QUIC transport reports unanswered traffic.
     let tiers = core
         .transport
@@ -60,24 +62,25 @@ pub(crate) fn apply(
         (SCOPE_TAG, core.scope.as_ref().map(|scope| scope.tag.clone())),
         (NETWORK_TAG, network),
         (TIERS_TAG, tiers),
-        (HOSTS_TAG, current.get(HOSTS_TAG).cloned()),
-        (POLICY_TAG, policy),
-        (STANDBY_TAG, standby),
+        kept(HOSTS_TAG),
+        kept(POLICY_TAG),
+        kept(STANDBY_TAG),
         (VERSION_TAG, version),
-        (WILLS_TAG, current.get(WILLS_TAG).cloned()),
-        (SEGMENT_TAG, current.get(SEGMENT_TAG).cloned()),
+        kept(WILLS_TAG),
+        kept(SEGMENT_TAG),
+        kept(SETTINGS_TAG),
     ];
     for (name, value) in reserved {
-        value.into_iter().for_each(|value| _ = add(&mut tags, name, value));
+        value.into_iter().for_each(|value| _ = add_tag(&mut tags, name, value));
     }
     let gateway =
         current.get(GATEWAY_TAG).cloned().or_else(|| core.transport.as_quic().map(|_| String::new()));
-    gateway.into_iter().for_each(|value| _ = add(&mut tags, GATEWAY_TAG, value));
+    gateway.into_iter().for_each(|value| _ = add_tag(&mut tags, GATEWAY_TAG, value));
     if let Some(member) = core.scope.as_ref().filter(|it| it.is_certified && !tags.contains_key(NAME_TAG)) {
-        add(&mut tags, NAME_TAG, member.scope.name().to_owned());
+        add_tag(&mut tags, NAME_TAG, member.scope.name().to_owned());
     }
     if !can_vote && core.scope.is_none() {
-        add(&mut tags, NO_VOTE_TAG, String::new());
+        add_tag(&mut tags, NO_VOTE_TAG, String::new());
     }
     set(core, tags);
 }
@@ -116,7 +119,7 @@ pub(crate) fn set_all_reserved<const N: usize>(core: &Core, values: [(&str, Opti
     tags.retain(|name, _| values.iter().all(|(changed, _)| changed != name));
     for (name, value) in values {
         if let Some(value) = value {
-            add(&mut tags, name, value);
+            add_tag(&mut tags, name, value);
         }
     }
     if tags != *current {
@@ -152,32 +155,16 @@ pub(crate) fn policy_of(tags: &Tags) -> Option<&str> {
     tags.get(POLICY_TAG).map(String::as_str)
 }
 
-/// Returns whether a release is older than 0.5.0.
-pub(crate) fn precedes_0_5(release: &str) -> bool {
-    let mut numbers = release.split('.').map(|number| number.parse::<u64>().unwrap_or(0));
-    (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) < (0, 5)
-}
-
-/// Adds a tag if it fits within the membership limits, and returns whether it did.
-fn add(tags: &mut Tags, name: &str, value: String) -> bool {
-    let bytes: usize = tags.iter().map(|(key, value)| key.len() + value.len()).sum();
-    let has_room = tags.len() < TAGS_MAX && bytes + name.len() + value.len() <= TAGS_BYTES_MAX;
-    if has_room {
-        tags.insert(name.into(), value);
-    }
-    has_room
-}
-
 /// Returns the tags to publish. Configured tags take priority over reserved ones if space runs out.
 fn published_tags(config: &Config, replica_tag: Option<(&'static str, String)>) -> Tags {
     let mut tags = to_map(&config.node.tags);
     if let Some(name) = published_name(config)
-        && !add(&mut tags, NAME_TAG, name.clone())
+        && !add_tag(&mut tags, NAME_TAG, name.clone())
     {
         tracing::info!(%name, "the tags leave no room for the node's name, so other members see only its id");
     }
     if let Some((key, value)) = replica_tag
-        && !add(&mut tags, key, value)
+        && !add_tag(&mut tags, key, value)
     {
         tracing::warn!(
             "the tags leave no room to advertise that this node stores shared state, so it will receive no replicas"
