@@ -38,7 +38,7 @@ async fn departure(mut events: EventReceiver, boards: &[(NodeId, String)]) {
             return;
         }
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Retires each marked board whose successor has its settings and the scope's retained values. `assigned` are the

@@ -11,13 +11,14 @@
 //! others, as long as they make progress. A reference that finds no copy ends its stream, and the next one carries the message.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula_proto::{NodeId, wire};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::message::reduce_lifetime;
 use crate::store::ReaderId;
@@ -35,7 +36,7 @@ const BATCH_BYTES_MIN: usize = 1_024;
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after which a subscriber discards the copies of a stream without batches. The publisher relies on half of it.
-pub(super) const RETENTION: Duration = Duration::from_mins(10);
+const RETENTION: Duration = Duration::from_mins(10);
 
 /// The `run` and `sequence` of an entry.
 type MessageKey = (u64, u64);
@@ -289,7 +290,17 @@ impl CopyReceiver<'_> {
         true
     }
 
-    pub(super) fn clear(&self) {
+    /// Waits for the stream's `next` batch, and discards the copies if that takes too long.
+    pub(super) async fn retain_during<T>(&self, next: impl Future<Output = T>) -> T {
+        let mut next = pin!(next);
+        if let Ok(batch) = timeout(RETENTION, &mut next).await {
+            return batch;
+        }
+        self.clear();
+        next.await
+    }
+
+    fn clear(&self) {
         self.all.0.lock().entry(self.peer).or_default().insert(self.id, KeptByStream::default());
     }
 }

@@ -1,6 +1,6 @@
 use std::cell::Cell;
 
-use tokio::time::advance;
+use tokio::time::{advance, sleep};
 
 use super::*;
 
@@ -112,6 +112,16 @@ async fn a_message_is_sent_again_if_its_copy_is_gone() {
     assert!(second.forward(2));
     drop(second);
     assert!(uplink.sent.peers.lock().is_empty() && uplink.kept.0.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_sides_forget_an_unused_copy() {
+    let uplink = Uplink::default();
+    let [first, second] = [0, 1].map(|reader| uplink.open(reader));
+    assert!(first.forward(1));
+    first.receiver.retain_during(sleep(2 * RETENTION)).await;
+    assert_eq!(uplink.kept_bytes(), 0);
+    assert!(second.forward(1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,5 @@
 //! The subscriber's side: stores the entries of one stream, and acknowledges them once they are on disk.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +11,10 @@ use macula_transport::{StreamRx, StreamTx};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::barrier::MARK_BYTES;
 use super::batch::{BATCH_BYTES_MAX, Batch};
-use super::copies::RETENTION;
 use super::transit::TransitMeter;
 use super::{Forwarding, SessionError};
 use crate::attached::{IncomingStream, PendingReceipt};
@@ -272,33 +270,24 @@ impl<'a> Receiver<'a> {
     ) -> Result<(), SessionError> {
         let store = &self.context.store;
         let copies = self.forwarding.kept_copies.open(self.from);
-        loop {
-            let received = {
-                let mut receiving = pin!(Batch::receive(rx));
-                match timeout(RETENTION, &mut receiving).await {
-                    Ok(received) => received?,
-                    Err(_) => {
-                        copies.clear();
-                        receiving.await?
-                    }
-                }
-            };
-            let Some((batch, sent)) = received else { break };
+        while let Some((batch, sent)) = copies.retain_during(Batch::receive(rx)).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             let last = entries.last().map(|entry| entry.ordinal);
+            if !copies.restore(&mut entries, BATCH_BYTES_MAX) {
+                break;
+            }
             self.await_own_name(&entries).await;
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             let delay = sent.map_or(Duration::ZERO, |sent| transit.measure(sent, Instant::now()));
             copies.keep(&entries, delay);
-            entries.iter_mut().for_each(|entry| reduce_lifetime(&mut entry.message, delay));
+            for entry in entries.iter_mut().filter(|entry| !entry.is_reference) {
+                reduce_lifetime(&mut entry.message, delay);
+            }
             // The batch may lack the messages of sessions that have moved here, which a new stream merges in order.
             // Every stream stores a batch, so that frequent moves cannot stop the publisher.
             let is_outdated = self.adoption_version() != invited && *batches.borrow() > 0;
             self.announce_retained(&entries);
-            if is_outdated
-                || !copies.restore(&mut entries, BATCH_BYTES_MAX)
-                || !self.store_entries(entries)?
-            {
+            if is_outdated || !self.store_entries(entries)? {
                 break;
             }
             batches.send_modify(|count| *count += 1);
@@ -356,7 +345,9 @@ impl<'a> Receiver<'a> {
     /// Passes the large payloads of retained messages to pub/sub, which verifies them against their values.
     fn announce_retained(&self, entries: &[wire::DurableEntry]) {
         let Some(observer) = self.context.attached.retained_observer.get() else { return };
-        let large = entries.iter().filter(|entry| entry.message.len() > STORED_PAYLOAD_BYTES_MAX);
+        let large = entries
+            .iter()
+            .filter(|entry| !entry.is_reference && entry.message.len() > STORED_PAYLOAD_BYTES_MAX);
         for content in large.filter_map(|entry| Content::decode(&entry.message)).filter(|it| it.is_retained) {
             observer(&self.realm, &content.topic, &content.payload.bytes);
         }
