@@ -136,7 +136,15 @@ pub(super) async fn subscriber(world: Rc<World>, site: usize, receiver: Receiver
                         world.note(&format!("board {} delivered `{tag}`", board.number));
                     }
                     let is_cut_off = board.node().is_some_and(|node| node.members().len() == 1);
-                    let gateway = Some(Gateway { board: board.number, is_cut_off });
+                    let is_only_board = board.node().is_some_and(|node| {
+                        node.operator().scope().is_some_and(|it| it.members().len() == 1)
+                    });
+                    let gateway = Some(Gateway {
+                        board: board.number,
+                        is_cut_off,
+                        is_only_board,
+                        starts: board.starts(),
+                    });
                     world.traffic.borrow_mut().deliveries.push(Delivery {
                         site,
                         receiver,

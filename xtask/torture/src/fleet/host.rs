@@ -53,6 +53,8 @@ pub(super) struct Host {
     /// Each process has its own copy of the data directory, since a frozen one keeps its locks.
     incarnation: Cell<u32>,
     id: Cell<Option<NodeId>>,
+    /// The times at which the first and the latest process have started.
+    starts: Cell<Option<(Duration, Duration)>>,
     off_since: Cell<Duration>,
     off_until: Cell<Duration>,
     impairments: RefCell<Vec<Impairment>>,
@@ -104,6 +106,11 @@ impl Host {
                 return error;
             }
         }
+    }
+
+    /// Returns the times at which the first and the latest process have started.
+    pub(super) fn starts(&self) -> (Duration, Duration) {
+        self.starts.get().unwrap_or_default()
     }
 
     /// Returns the node, unless it is down, starting or stopping.
@@ -232,6 +239,7 @@ impl Host {
     }
 
     async fn run_process(&self) -> Result<(), String> {
+        self.starts.update(|starts| Some((starts.map_or_else(now, |(first, _)| first), now())));
         let machine = Machine::boot();
         machine.set_heap_account(self.heap.get());
         self.network.set_as_default(machine.runtime());

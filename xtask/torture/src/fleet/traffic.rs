@@ -52,11 +52,15 @@ pub(super) struct Delivery {
 }
 
 /// The board that has delivered a message to a device.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Gateway {
     pub(super) board: u16,
     /// Whether it had no contact with any other node.
     pub(super) is_cut_off: bool,
+    /// Whether it had no contact with another board of its site.
+    pub(super) is_only_board: bool,
+    /// The times of its first and its latest start.
+    pub(super) starts: (Duration, Duration),
 }
 
 /// The end of a board, and the losses that the server has reported for it.
@@ -210,12 +214,15 @@ impl Traffic {
     }
 }
 
-/// Returns whether a board has `repeated` a message while it was cut off from the one that had delivered `skipped`. Order does not
-/// span such a move (docs/reference/delivery.md#limits).
+/// Returns whether a board has `repeated` a message while it could not reach the one that had delivered `skipped`, because it was cut
+/// off, or had been restarting while the other left. Order does not span such a move (docs/reference/delivery.md#limits).
 fn has_moved_across_partition(deliveries: &[&Delivery], repeated: &Delivery, skipped: &Tag) -> bool {
-    let Some(new) = repeated.gateway.filter(|gateway| gateway.is_cut_off) else { return false };
-    let mut earlier = deliveries.iter().filter(|it| it.tag == *skipped).filter_map(|it| it.gateway);
-    earlier.all(|old| old.board != new.board)
+    let Some(new) = repeated.gateway else { return false };
+    let (first_start, latest_start) = new.starts;
+    deliveries.iter().filter(|it| it.tag == *skipped).all(|it| {
+        let has_outdated_replica = new.is_only_board && (first_start..latest_start).contains(&it.at);
+        it.gateway.is_none_or(|old| old.board != new.board) && (new.is_cut_off || has_outdated_replica)
+    })
 }
 
 impl Tag {

@@ -60,8 +60,27 @@ fn only_a_board_that_is_cut_off_from_the_previous_one_may_repeat_a_message_alone
     {
         let mut traffic = commands(&[1, 2, 3, 1, 4, 5]);
         let (before, after) = traffic.deliveries.split_at_mut(3);
-        before.iter_mut().for_each(|it| it.gateway = Some(Gateway { board: 1, is_cut_off: false }));
-        after.iter_mut().for_each(|it| it.gateway = Some(Gateway { board, is_cut_off }));
+        before.iter_mut().for_each(|it| it.gateway = Some(Gateway { board: 1, ..Gateway::default() }));
+        after
+            .iter_mut()
+            .for_each(|it| it.gateway = Some(Gateway { board, is_cut_off, ..Gateway::default() }));
+        assert_eq!(verdict(&traffic), expected);
+    }
+}
+
+#[test]
+fn a_replica_may_repeat_a_message_alone_only_if_it_has_restarted_and_the_other_board_is_gone() {
+    let mut traffic = commands(&[1, 2, 3, 1, 4, 5]);
+    let before = Duration::ZERO;
+    let after = traffic.deliveries[3].at;
+    for (starts, is_only_board, expected) in [
+        ((before, after), true, Ok(0)),
+        ((before, after), false, Err("order")),
+        ((before, before), true, Err("order")),
+        ((after, after), true, Err("order")),
+    ] {
+        let gateway = Gateway { board: 2, is_cut_off: false, is_only_board, starts };
+        traffic.deliveries[3..].iter_mut().for_each(|it| it.gateway = Some(gateway));
         assert_eq!(verdict(&traffic), expected);
     }
 }
