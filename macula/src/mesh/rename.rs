@@ -121,6 +121,8 @@ fn waiting_board(node: &Node, text: &str) -> Result<NodeId, MeshError> {
             match sites.find(|names| names.iter().any(|name| name == text)).as_deref() {
                 Some([current, ..]) if current != text => format!("`{text}` is already called `{current}`"),
                 Some(_) => format!("the certificate of `{text}` is revoked"),
+                // A power cut right after the enrolment leaves only the authority's record.
+                None if !node.operator().mesh().boards_named(text).is_empty() => unknown_release(text),
                 None => return Err(MeshError::UnknownSite(text.chars().take(80).collect())),
             }
         }
@@ -142,6 +144,10 @@ fn check_servers(node: &Node, new: &str) -> Result<(), MeshError> {
     Ok(())
 }
 
+fn unknown_release(site: &str) -> String {
+    format!("the release of `{site}` is unknown until it has connected to this server")
+}
+
 fn check_site(node: &Node, nodes: &[NodeId], old: &str, new: &str) -> Result<(), MeshError> {
     let refuse = |why: String| Err(MeshError::NotRenamed(why));
     let replaced = node.operator().mesh().replaced_boards();
@@ -154,11 +160,7 @@ fn check_site(node: &Node, nodes: &[NodeId], old: &str, new: &str) -> Result<(),
             Some(release) => {
                 return refuse(format!("`{old}` last ran {release}; upgrade it to 0.5.0 or later first"));
             }
-            None => {
-                return refuse(format!(
-                    "the release of `{old}` is unknown until it has connected to this server"
-                ));
-            }
+            None => return refuse(unknown_release(old)),
         }
     }
     let config = node.operator().config();

@@ -61,10 +61,9 @@ impl Node {
         members: &BTreeMap<NodeId, String>,
     ) -> Option<NodeId> {
         // A fleet hands over the sessions of a marked board by itself, and admits no other board under a name in use.
-        let is_handed_over = || {
-            let mut marked = self.operator().mesh().replaced_boards().into_iter();
-            self.operator().config().bootstrap.enrol_in_background || marked.any(|(id, _)| id == old.owner)
-        };
+        let is_marked = |id: &NodeId| self.operator().mesh().replaced_boards().iter().any(|it| it.0 == *id);
+        let is_handed_over =
+            || self.operator().config().bootstrap.enrol_in_background || is_marked(&old.owner);
         if !is_orphaned(old) || (old.name == GATEWAY_SUBSCRIPTION && is_handed_over()) {
             return None;
         }
@@ -80,7 +79,7 @@ impl Node {
         };
         let is_replacement = |(id, name): &(&NodeId, &String)| {
             let is_namesake = old.owner_name.as_ref() == Some(*name);
-            is_namesake && is_chosen_name(name)
+            is_namesake && is_chosen_name(name) && !is_marked(id)
                 || held_key && holds_key(id) && (is_namesake || has_subscription(id))
         };
         let mut candidates = members.iter().filter(|(id, _)| old.messages > 0 || **id == self.node_id());

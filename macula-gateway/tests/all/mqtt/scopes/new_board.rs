@@ -148,6 +148,23 @@ async fn only_the_backlog_of_an_unmarked_board_is_reported_as_stranded() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_marked_board_does_not_seem_to_replace_its_absent_successor() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = settled(board(&world, &lan, "old").name("van").ticket(&ticket(&server, &lan).await)).await;
+    let new_lan = world.lan(2);
+    let new =
+        settled(board(&world, &new_lan, "new").name("van").ticket(&ticket(&server, &new_lan).await)).await;
+    drop(subscriber(&new, persistent("valve"), "valve/set").await);
+    sleep(10 * SECOND).await;
+    mark(&server, old.node().node_id()).await;
+    stop(new, &new_lan).await;
+    send_commands(&server, 0..2).await;
+    sleep(MINUTE).await;
+    assert!(!warnings(&server).await.concat().contains("is stranded"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_marked_board_hands_over_its_sessions_when_it_stops() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
