@@ -4,6 +4,8 @@
 //! came from the file, so that they go when it no longer has them, and so that failed settings are not tried again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::OpenOptions;
+use std::io::ErrorKind;
 
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin, Value};
@@ -19,6 +21,8 @@ use crate::documents::digest_of;
 use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 
 const FILE: &str = "assignment.json";
+
+const USERS_FILE_KEY: &str = "gateway.users_file";
 
 /// Maximum number of its own users that a site lists.
 const OWN_USERS_MAX: usize = 16;
@@ -48,6 +52,9 @@ struct Record {
     /// Those of the last users and passwords that have left the file, by which an older users file is recognized.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     removed_users: Vec<String>,
+    /// The users file in which the users were last set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    users_file: Option<String>,
     /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
     #[serde(default)]
     is_incomplete: bool,
@@ -86,8 +93,13 @@ impl SiteSettings {
                 sleep(changes::CHECK_INTERVAL).await;
                 let mut answers = self.answers.lock().await;
                 let Some(node) = node.upgrade() else { return };
-                if !answers.is_empty() {
-                    answers.announce_change(&node, &Record::load(&node).status(&node));
+                // A rollback may have returned to an earlier users file.
+                if !answers.is_empty() || node.operator().config_rollback().is_some() {
+                    let mut record = Record::load(&node);
+                    if record.follow_users_file(&node).is_ok_and(|has_moved| has_moved) {
+                        let _ = files::save(&node, FILE, &record);
+                    }
+                    answers.announce_change(&node, &record.status(&node));
                 }
             }
         };
@@ -119,26 +131,25 @@ impl SiteSettings {
         let has_new_settings =
             record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
         record.note_removals(&user_hashes(node).unwrap_or_default(), assignment);
-        let mut users = record.begin(node, assignment, has_new_settings);
+        let users = record.begin(node, assignment, has_new_settings);
         files::save(node, FILE, &record)?;
 
-        // A withdrawn password must go even if the settings fail.
-        set_users(node, &users)?;
-        record.users.retain(|user| assignment.users.contains_key(user));
+        // A withdrawn password must go even if the settings fail, and these may name a users file that works.
+        let mut users_set = record.set_users(node, &users);
         if has_new_settings {
-            let users_file = node.operator().config().gateway.users_file.clone();
             record.refusal = record.change_settings(node, edit_config).await.err();
-            if node.operator().config().gateway.users_file != users_file {
-                // A file that was in use before may have users that were removed meanwhile.
-                let present = user_hashes(node).unwrap_or_default();
-                users.extend(record.returned_users(&present).map(|(user, _)| (user.clone(), String::new())));
-                set_users(node, &users)?;
+            if record.users_file.as_ref() != Some(&users_file(node)) {
+                users_set = record.set_users(node, &users);
             }
         }
         record.attempt = Some(assignment.attempt);
         record.begun_attempt = None;
-        record.digest = assignment.digest();
+        if users_set.is_ok() {
+            record.users.retain(|user| assignment.users.contains_key(user));
+            record.digest = assignment.digest();
+        }
         files::save(node, FILE, &record)?;
+        users_set?;
         // Each server asks again when it gets a new file.
         answers.clear();
         record.report(node).inspect(|status| answers.add(status))
@@ -184,16 +195,45 @@ impl Record {
         }
     }
 
+    /// Sets the users in the file that the gateway uses now.
+    fn set_users(&mut self, node: &Node, users: &[(String, String)]) -> Result<(), FleetError> {
+        self.follow_users_file(node)?;
+        set_users(node, users)?;
+        self.users_file = Some(users_file(node));
+        Ok(())
+    }
+
+    /// Returns whether the gateway has changed its users file, and then deletes the users and passwords that have left the fleet
+    /// file meanwhile.
+    fn follow_users_file(&mut self, node: &Node) -> Result<bool, FleetError> {
+        let current = users_file(node);
+        if self.users_file.as_ref().is_none_or(|earlier| *earlier == current) {
+            return Ok(false);
+        }
+        let removed = BTreeSet::from_iter(&self.removed_users);
+        let is_withdrawn = |entry: &(String, String)| {
+            let fingerprint = fingerprint(entry);
+            removed.contains(&fingerprint) && !self.assigned_users.contains(&fingerprint)
+        };
+        let withdrawn = user_hashes(node).unwrap_or_default().into_iter().filter(is_withdrawn);
+        set_users(node, &Vec::from_iter(withdrawn.map(|(user, _)| (user, String::new()))))?;
+        self.users_file = Some(current);
+        Ok(true)
+    }
+
     /// Describes a user of the file that the gateway lacks.
     fn missing_user(&self, node: &Node) -> Option<String> {
-        let present = node.operator().gateway()?.users().ok()?;
+        let present = match node.operator().gateway().filter(|_| !self.users.is_empty())?.users() {
+            Ok(present) => present,
+            Err(error) => return Some(error.to_string()),
+        };
         let user = self.users.iter().find(|user| !present.contains(user))?;
         Some(format!("the user `{user}` was removed at the site"))
     }
 
     /// Describes a password that differs from the file's, or a removed user that is back with its password.
     fn changed_user(&self, present: &[(String, String)]) -> Option<String> {
-        if let Some((user, _)) = self.returned_users(present).next() {
+        if let Some((user, _)) = self.returned_user(present) {
             return Some(format!("the user `{user}` has left the file, but is back at the site"));
         }
         let (_, expected) = self.digest.split_once('.')?;
@@ -208,14 +248,11 @@ impl Record {
         (digest_of(self.attempt?, &hashes) != expected).then(|| "a password was changed at the site".into())
     }
 
-    fn returned_users<'a>(
-        &self,
-        present: &'a [(String, String)],
-    ) -> impl Iterator<Item = &'a (String, String)> {
+    fn returned_user<'a>(&self, present: &'a [(String, String)]) -> Option<&'a (String, String)> {
         let removed = BTreeSet::from_iter(&self.removed_users);
         present
             .iter()
-            .filter(move |it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
+            .find(|it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
     }
 
     /// Remembers the users that an assignment removes or changes, both as the file had them and as they are `present`.
@@ -286,6 +323,12 @@ impl Record {
         node: &Node,
         edit_config: impl FnOnce(ConfigEdit) -> F,
     ) -> Result<(), String> {
+        if let Some(path) = self.settings.get(USERS_FILE_KEY)
+            && !self.users.is_empty()
+            && *path != users_file(node)
+        {
+            check_writable(path)?;
+        }
         // Even an empty change clears the warning about an earlier rollback.
         edit_config(self.missing_changes(node)).await?;
         match self.needs_restart(node) {
@@ -407,6 +450,20 @@ impl Record {
     }
 }
 
+fn users_file(node: &Node) -> String {
+    node.operator().config().get(USERS_FILE_KEY).map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// Checks that a users file can take the fleet's users, whose devices it would otherwise lock out.
+fn check_writable(path: &str) -> Result<(), String> {
+    match OpenOptions::new().append(true).open(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format!("cannot write the users to {path}: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn user_hashes(node: &Node) -> Option<Vec<(String, String)>> {
     node.operator().gateway()?.user_hashes().ok()
 }
@@ -462,7 +519,7 @@ mod tests {
             record.note_removals(&[], &Assignment { users, ..Assignment::default() });
         }
         assert_eq!(
-            ["1", "2", "set at the site"].map(|hash| record.returned_users(&[user(hash)]).next().is_some()),
+            ["1", "2", "set at the site"].map(|hash| record.returned_user(&[user(hash)]).is_some()),
             [true, true, false]
         );
     }

@@ -42,6 +42,11 @@ impl Answers {
         if self.take_change(status) {
             self.changes += 1;
             node.operator().proxy().set_settings_changes(self.changes);
+            if !node.operator().proxy().settings_changes().contains_key(&node.node_id()) {
+                tracing::warn!(
+                    "`node.tags` leaves no room to tell the server of a change; it notices at `fleet apply`"
+                );
+            }
             report!(
                 node.operator().admin_events(),
                 Info,

@@ -74,7 +74,7 @@ pub(crate) fn of_log(
                 "log {name} is shared by the sites under `{shared}`, so those under `{current}` have one share together, and `log \
                  delete-site` leaves their entries"
             ),
-            format!("run `macula_ctl log stop-capture {name}`, and give them a new log with `log capture` and `log share`"),
+            format!("run `macula_ctl log stop-capture {name}`, and give them a new log with `log capture` and `log share`, which `history --log` reads"),
         ));
     }
     for site in crowded_sites(&usage.sites, now).into_iter().take(SITES_MAX) {

@@ -334,6 +334,30 @@ fn a_site_without_reports_shows_its_changes_and_an_earlier_users_file_revives_no
 }
 
 #[test]
+fn an_unusable_users_file_is_refused_and_the_fleet_file_can_replace_it() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let _van = board(&user, "van", "van");
+    let apply = |path: &std::path::Path, state| {
+        write(&user, &format!("{FILE}\n[site.van]\ngateway.users_file = '{}'", path.display()));
+        fleet(&user, "apply --wait 1s");
+        wait_for_settings(&user, &[(state, 1)]);
+    };
+    wait_for_settings(&user, &[("current", 1)]);
+    apply(user.home(), "refused");
+    assert!(sensor(&user, "van", "old").is_some());
+
+    let [first, second] = ["first", "second"].map(|name| user.home().join(name));
+    fs::write(&first, "").unwrap();
+    fs::write(&second, "").unwrap();
+    apply(&first, "current");
+    fs::write(&first, b"# caf\xe9\n").unwrap();
+    wait_for_settings(&user, &[("refused", 1)]);
+    apply(&second, "current");
+    assert!(sensor(&user, "van", "old").is_some());
+}
+
+#[test]
 fn no_removal_is_silently_missed_after_damage_to_the_records() {
     let user = User::new();
     let server = server(&user, "init");
