@@ -77,6 +77,12 @@ impl Forwarding {
             peer_connected: Notify::new(),
         }
     }
+
+    /// Frees the [copies] that were not used in time.
+    pub(crate) fn expire_copies(&self) {
+        self.sent_copies.expire();
+        self.kept_copies.expire();
+    }
 }
 
 /// The reason why a stream was aborted.

@@ -12,6 +12,7 @@ use macula_transport::Transport;
 use tokio::time::sleep;
 
 use crate::context::DeliveryContext;
+use crate::forward::Forwarding;
 use crate::interest::{Gossip, Namesakes, Registry, Replacement};
 use crate::store::{Reader, ReaderId};
 use crate::unclaimed::UnclaimedQueues;
@@ -33,6 +34,7 @@ struct Warned {
 /// The state of the maintenance task.
 pub(crate) struct Maintenance<'a> {
     pub(crate) context: &'a DeliveryContext,
+    pub(crate) forwarding: &'a Forwarding,
     pub(crate) registry: &'a Registry,
     pub(crate) replacement: &'a Replacement,
     pub(crate) unclaimed: &'a UnclaimedQueues,
@@ -67,6 +69,7 @@ impl Maintenance<'_> {
 
             if tick.is_multiple_of(SYNC_TICKS) {
                 self.context.message_clock.refresh_trust();
+                self.forwarding.expire_copies();
             }
             self.context.message_clock.tick(&mut self.context.store.ledger());
             let has_revealed =

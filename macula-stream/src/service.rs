@@ -858,10 +858,17 @@ impl<T: Transport> Durable<T> {
     /// Run this in a single task, which may be restarted if it dies.
     pub async fn run(&self, stop: CancellationToken) {
         let ServiceParts {
-            context, registry, assignments, replacement, unclaimed, succeeds_namesakes, ..
+            context,
+            forwarding,
+            registry,
+            assignments,
+            replacement,
+            unclaimed,
+            succeeds_namesakes,
+            ..
         } = &*self.parts;
         let namesakes = succeeds_namesakes.then(|| Namesakes::at_start(assignments.clone()));
-        let maintenance = Maintenance { context, registry, replacement, unclaimed, namesakes };
+        let maintenance = Maintenance { context, forwarding, registry, replacement, unclaimed, namesakes };
         tokio::select! {
             biased;
             () = stop.cancelled() => {}

@@ -3175,9 +3175,9 @@ pub struct DurableStored {
     /// in the invitation: the subscriber knows fields 3 and 4 of AttachedEntries
     #[prost(bool, tag = "6")]
     pub takes_plain: bool,
-    /// in the invitation: the subscriber knows fields 9 and 10 of DurableEntry
-    #[prost(bool, tag = "7")]
-    pub keeps_copies: bool,
+    /// in the invitation: the size up to which the subscriber keeps messages for references
+    #[prost(uint32, tag = "7")]
+    pub copy_limit_kib: u32,
 }
 /// Publish.attached_entries: the entries that the message also is. As the payload of PUBLISHED: those that are on disk.
 #[derive(Clone, PartialEq, ::prost::Message)]

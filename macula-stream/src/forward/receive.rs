@@ -45,6 +45,8 @@ pub(super) struct Receiver<'a> {
     may_join_scope: bool,
     /// Set if the publisher may attach entries to its live messages.
     attached: Option<Arc<IncomingStream>>,
+    /// The limit that the publisher is [granted](super::copies::KeptCopies::grant).
+    copy_limit_bytes: usize,
     /// The subscription's current and recent patterns, as text and as an index.
     patterns: Mutex<(Vec<String>, Trie<(), ()>)>,
     rights: Mutex<ReadRights>,
@@ -95,6 +97,7 @@ pub(crate) async fn receive(
     let (attached, _registration) =
         forwarding.context.attached.open_incoming(from).filter(|_| receiver.open.run != 0).unzip();
     receiver.attached = attached;
+    receiver.copy_limit_bytes = forwarding.kept_copies.grant(from, receiver.reader);
     if let Some(tally) = Tally::from_bytes(open.payload().as_chunks::<MARK_BYTES>().1) {
         receiver.count_own_losses(tally);
     }
@@ -149,6 +152,7 @@ impl<'a> Receiver<'a> {
             may_join_scope: context.matcher.boundary.0.as_ref().is_some_and(|scope| !scope.has_member(&from))
                 && !context.liveness.is_present(&from),
             attached: None,
+            copy_limit_bytes: 0,
             patterns: Mutex::default(),
             rights: Mutex::default(),
             tally: Mutex::default(),
@@ -249,7 +253,7 @@ impl<'a> Receiver<'a> {
                 stream,
                 keeps_live_copies: false,
                 takes_plain: stream != 0,
-                keeps_copies: batches == 0,
+                copy_limit_kib: if batches == 0 { (self.copy_limit_bytes >> 10) as u32 } else { 0 },
             },
             tally.map(Tally::to_bytes).unwrap_or_default(),
         )?)
@@ -269,17 +273,17 @@ impl<'a> Receiver<'a> {
         mut transit: TransitMeter,
     ) -> Result<(), SessionError> {
         let store = &self.context.store;
-        let copies = self.forwarding.kept_copies.open(self.from);
-        while let Some((batch, sent)) = copies.retain_during(Batch::receive(rx)).await? {
+        let copies = &self.forwarding.kept_copies;
+        while let Some((batch, sent)) = Batch::receive(rx).await? {
             let mut entries = batch.decode().ok_or(SessionError::Protocol)?;
             let last = entries.last().map(|entry| entry.ordinal);
-            if !copies.restore(&mut entries, BATCH_BYTES_MAX) {
+            if !copies.restore(self.from, &mut entries, BATCH_BYTES_MAX) {
                 break;
             }
             self.await_own_name(&entries).await;
             store.wait_for(|ledger| (!ledger.is_congested()).then_some(())).await?;
             let delay = sent.map_or(Duration::ZERO, |sent| transit.measure(sent, Instant::now()));
-            copies.keep(&entries, delay);
+            copies.keep(self.from, self.reader, self.copy_limit_bytes, &entries, delay);
             for entry in entries.iter_mut().filter(|entry| !entry.is_reference) {
                 reduce_lifetime(&mut entry.message, delay);
             }

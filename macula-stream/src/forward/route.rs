@@ -187,7 +187,7 @@ impl Route {
         let is_at_node = |id| ledger.reader(id)?.destination.target().filter(|(node, _)| *node == self.node);
         let others =
             entry.tags.iter().filter(|tag| tag.reader != self.reader && is_at_node(tag.reader).is_some());
-        others.map(|tag| (tag.reader, tag.offset.ordinal)).collect()
+        others.map(|tag| Referrer { reader: tag.reader, offset: tag.offset }).collect()
     }
 
     fn wants_inherited(&self, context: &DeliveryContext, topic: &Name) -> bool {

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::batch::{BATCH_BYTES, Batch};
-use super::copies::{CopySender, Deferred};
+use super::copies::{CopySender, Referrer};
 use super::merge::Merge;
 use super::receive::Receiver;
 use super::route::{Ends, Route, has_work};
@@ -210,7 +210,7 @@ impl<T: Transport> Forwarder<T> {
         let (mut tx, mut rx) = self.transport.stream(route.node, open).await?;
         route.opened_at = Instant::now();
         let invitation = rx.recv().await?.ok_or(StreamError::Reset(ResetCode::CANCELLED))?;
-        let wire::DurableStored { unix_ms, stream: id, takes_plain, keeps_copies, .. } =
+        let wire::DurableStored { unix_ms, stream: id, takes_plain, copy_limit_kib, .. } =
             invitation.header()?;
         let clock = &self.context.message_clock;
         let theirs = clock.read_reply(unix_ms, route.opened_at.elapsed());
@@ -239,8 +239,14 @@ impl<T: Transport> Forwarder<T> {
         let stream = OutgoingStream { id, reader: self.reader, recipient, opened_at, is_uplink, reserved };
         let attaches = id != 0 && self.context.attached.incoming.lock().is_some();
         let registration = attaches.then(|| self.context.attached.open_outgoing(node, stream));
-        let shares_copies = keeps_copies && self.leaves_scope(route);
-        let copies = shares_copies.then(|| self.forwarding.sent_copies.open(node, self.reader));
+        let shares_copies = copy_limit_kib > 0 && self.leaves_scope(route);
+        let copies = shares_copies.then(|| {
+            self.forwarding.sent_copies.open(
+                node,
+                self.reader,
+                (copy_limit_kib as usize).saturating_mul(1 << 10),
+            )
+        });
         let progress = StreamProgress { window: Mutex::default(), copies };
         let acknowledging = self.receive_acknowledgements(route, &mut rx, &progress);
         tokio::pin!(acknowledging);
@@ -369,16 +375,20 @@ impl<T: Transport> Forwarder<T> {
             entries.iter().map(|entry| ((entry.run, entry.sequence()), entry)).collect();
         loop {
             let changed = self.forwarding.sent_copies.changed.notified();
-            let outcome = {
+            {
                 let ledger = self.context.store.ledger();
                 let referrers_of =
                     |key| by_key.get(&key).map(|it| route.referrers(&ledger, it)).unwrap_or_default();
-                let is_queued =
-                    |(id, ordinal)| ledger.reader(id).is_some_and(|it| it.progress.cursor.ordinal < ordinal);
-                copies.abridge(prepared, &referrers_of, &is_queued)
-            };
-            let Err(Deferred(deadline)) = outcome else { return };
-            let _ = timeout_at(deadline, changed).await;
+                let lag_of = |Referrer { reader, offset }: &Referrer| {
+                    let cursor = ledger.reader(*reader)?.progress.cursor;
+                    (cursor.ordinal < offset.ordinal).then(|| offset.bytes.saturating_sub(cursor.bytes))
+                };
+                if copies.abridge(prepared, &referrers_of, &lag_of) {
+                    return;
+                }
+            }
+            // Receipts and limits shorten a queue without a notification.
+            let _ = timeout(RETRY_DELAY, changed).await;
         }
     }
 
@@ -396,7 +406,9 @@ impl<T: Transport> Forwarder<T> {
             self.context.store.ledger().record_latency(self.reader, latency);
             let (ends, next_stored_at) = window.lock().acknowledge(batches).ok_or(SessionError::Protocol)?;
             self.release(route, &ends, next_stored_at);
-            copies.iter().for_each(|copies| copies.acknowledge(batches));
+            if let Some((copies, end)) = copies.as_ref().zip(ends.get(&self.reader)) {
+                copies.acknowledge(end.ordinal);
+            }
             self.signal.notify_one();
         }
         Ok(())
