@@ -14,8 +14,8 @@ use crate::timeline::{
 };
 use crate::{DurableConfig, Visibility};
 
-/// Number of milliseconds by which a clock must change for its peers to follow.
-const STEP_MIN_MS: u64 = 10_000;
+/// Number of milliseconds by which a clock must change for its peers to follow. Any such step may settle a dispute.
+const STEP_MIN_MS: u64 = TOLERANCE_MS.unsigned_abs();
 /// Number of milliseconds by which two clocks must differ for one of them to count as wrong.
 const SKEW_MIN_MS: u64 = 30_000;
 /// Time that the clock reading in a digest is assumed to take at most to arrive.

@@ -251,6 +251,16 @@ async fn a_restart_does_not_settle_a_dispute() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_correction_of_a_few_seconds_settles_a_dispute() {
+    let [server, board] = [NOW, NOW + 6_000].map(|start| clock(start, ClockTrust::Likely));
+    let (mesh, _archive) = server_and_board(&server, &board).await;
+    assert!(mesh.node(1).now().is_uncertain);
+    board.start_ms.store(NOW, Relaxed);
+    sleep(Duration::from_secs(5)).await;
+    assert!(!mesh.node(1).now().is_uncertain);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_time_that_was_held_up_on_its_way_is_sent_again() {
     let server = clock(NOW - HOUR, ClockTrust::Likely);
     let (mesh, _archive) = server_and_board(&server, &clock(0, ClockTrust::Unknown)).await;
