@@ -290,15 +290,16 @@ impl Replication {
         self.0.gateways.borrow().len()
     }
 
-    /// Waits until each replica has acknowledged all notes so far, has left, or has timed out.
+    /// Waits until each replica has acknowledged all notes so far, has left, or has timed out. Returns `false` in the last case.
     ///
     /// `is_needed` selects the longer timeout, for when an outdated replica would mishandle the client's next action.
-    pub(crate) async fn flush(&self, is_needed: bool) {
+    pub(crate) async fn flush(&self, is_needed: bool) -> bool {
         let time_limit = if is_needed { REQUIRED_PEER_TIMEOUT } else { PEER_TIMEOUT };
-        if self.0.has_peers.load(Relaxed) {
-            let peers: Vec<Arc<Peer>> = self.0.peers.lock().values().cloned().collect();
-            join_all(peers.iter().map(|peer| peer.flush(time_limit))).await;
+        if !self.has_replicas() {
+            return true;
         }
+        let peers: Vec<Arc<Peer>> = self.0.peers.lock().values().cloned().collect();
+        !join_all(peers.iter().map(|peer| peer.flush(time_limit))).await.contains(&false)
     }
 
     /// Waits briefly for all other gateways to acknowledge pending notes, including those of a clean start that is

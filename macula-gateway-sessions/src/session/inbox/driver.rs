@@ -414,11 +414,10 @@ impl Inbox {
     async fn end_repeats(&self, batches: &[Unwritten], unrepeatable: &mut u64) {
         let node = self.host.node();
         let mut messages = batches.iter().flat_map(|batch| &batch.messages);
-        // A replica that has failed, even unnoticed, gets these messages later, and would pass on those whose completion a crash
-        // has undone.
+        // A replica that has missed the completions gets these messages later, and would pass on those that a crash has undone.
         if let Some(store) = self.host.store()
             && messages.clone().any(|message| message.publisher != node.node_id())
-            && (self.host.replication().has_replicas() || self.host.replication().is_cut_off())
+            && (self.host.replication().is_cut_off() || !self.host.replication().flush(false).await)
         {
             return store.end_repeats().await;
         }
