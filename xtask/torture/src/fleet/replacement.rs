@@ -139,7 +139,8 @@ fn record_end(world: &Rc<World>, board: &Rc<Host>) {
         world.traffic.borrow_mut().ends.push(BoardEnd {
             site: board.site,
             board: board.number,
-            since: board.off_since(),
+            // A board that is cut off can be retired while it is still stopping.
+            since: board.off_since().min(retired_at),
             at: board.off_since(),
             lost_commands: if world.has_bug(PlantedBug::HideLosses) { 0 } else { commands },
             loses_readings_from: if has_lost_readings {
