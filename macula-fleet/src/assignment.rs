@@ -323,11 +323,11 @@ impl Record {
         node: &Node,
         edit_config: impl FnOnce(ConfigEdit) -> F,
     ) -> Result<(), String> {
-        if let Some(path) = self.settings.get(USERS_FILE_KEY)
+        if let Some(setting) = self.settings.get(USERS_FILE_KEY)
             && !self.users.is_empty()
-            && *path != users_file(node)
+            && *setting != users_file(node)
         {
-            check_writable(path)?;
+            check_writable(setting)?;
         }
         // Even an empty change clears the warning about an earlier rollback.
         edit_config(self.missing_changes(node)).await?;
@@ -454,9 +454,11 @@ fn users_file(node: &Node) -> String {
     node.operator().config().get(USERS_FILE_KEY).map(|value| value.to_string()).unwrap_or_default()
 }
 
-/// Checks that a users file can take the fleet's users, whose devices it would otherwise lock out.
-fn check_writable(path: &str) -> Result<(), String> {
-    match OpenOptions::new().append(true).open(path) {
+/// Checks that a users file can take the fleet's users, whose devices it would otherwise lock out. `setting` is its
+/// quoted path.
+fn check_writable(setting: &str) -> Result<(), String> {
+    let path: String = serde_json::from_str(setting).unwrap_or_default();
+    match OpenOptions::new().append(true).open(&path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("cannot write the users to {path}: {error}"))
         }

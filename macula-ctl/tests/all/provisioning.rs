@@ -345,6 +345,7 @@ fn an_unusable_users_file_is_refused_and_the_fleet_file_can_replace_it() {
     };
     wait_for_settings(&user, &[("current", 1)]);
     apply(user.home(), "refused");
+    assert!(user.json(&["sites", "--cached"]).to_string().contains("cannot write the users"));
     assert!(sensor(&user, "van", "old").is_some());
 
     let [first, second] = ["first", "second"].map(|name| user.home().join(name));
