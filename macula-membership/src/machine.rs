@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula_proto::{Contact, NodeId, Signer, Timestamp, UnixMillis, Verifier};
 use rand::rngs::StdRng;
@@ -25,6 +26,9 @@ use crate::suspicion::{SuspicionTimer, Suspicions, TimeoutScale, mass_suspicion_
 use crate::sync_schedule::{Comparison, SyncSchedule};
 use crate::topology::Topology;
 use crate::{Incarnation, Member, MemberState, Statement, SwimConfig, Tags, TagsError};
+
+/// Smallest correction of the wall clock that raises the incarnation. Ordinary drift stays below it.
+const CLOCK_STEP_MIN: Duration = Duration::from_mins(1);
 
 /// Arguments for [`Machine::new`].
 pub struct MachineParts {
@@ -375,6 +379,23 @@ impl Machine {
         if self.presence.contact.addrs != contact.addrs {
             self.presence.contact = Arc::new(Contact { id: self.me, ..contact });
             self.announce_presence(now, out);
+        }
+    }
+
+    /// Raises the incarnation to the time at which this process started, if the wall clock has since been set forward.
+    ///
+    /// A board without a real-time clock starts with a lower incarnation than its previous run. A member that still has
+    /// that run's statement would spread it, and its peers would take it for a restart. Once the node has joined, the
+    /// refutation of such a statement has the same effect.
+    pub(crate) fn on_wall_clock(&mut self, now: Timestamp, unix: UnixMillis, out: &mut Effects) {
+        if self.leaving.is_some() || self.members_len() > 1 {
+            return;
+        }
+        let started_ms = unix.0.saturating_sub(now.since(self.origin.1).as_millis() as u64);
+        let step = Duration::from_millis(started_ms.saturating_sub(self.topology.own().incarnation().0));
+        if step >= CLOCK_STEP_MIN {
+            self.announce(now, Incarnation(started_ms));
+            out.push(Effect::Event(crate::Event::Updated(self.local())));
         }
     }
 

@@ -618,3 +618,25 @@ fn final_leave_is_told_from_a_stop() {
         assert_eq!(machine.has_left_for_good(&id(n)), is_final);
     }
 }
+
+#[test]
+fn corrected_clock_outranks_the_previous_run_before_the_node_joins() {
+    const STARTED_MS: u64 = 1_800_000_040_000;
+    let mut machine = machine(1);
+    let mut out = Effects::new();
+    machine.on_wall_clock(at(20_000), UnixMillis(23_000), &mut out);
+    assert_eq!(machine.local().incarnation, Incarnation(1_000), "drift changes nothing");
+
+    machine.on_wall_clock(at(30_000), UnixMillis(STARTED_MS + 30_000), &mut out);
+    assert_eq!(events(&out).len(), 1);
+    receive(&mut machine, at(31_000), vec![alive(1, STARTED_MS - 40_000)]);
+    assert_eq!(machine.local().incarnation, Incarnation(STARTED_MS), "the old statement needs no refutation");
+}
+
+#[test]
+fn corrected_clock_does_not_change_the_incarnation_of_a_member() {
+    let (mut machine, now) = with_peer(&[2]);
+    let before = machine.local().incarnation;
+    machine.on_wall_clock(now, UnixMillis(1_800_000_000_000), &mut Effects::new());
+    assert_eq!(machine.local().incarnation, before);
+}

@@ -51,7 +51,9 @@ impl<T: Transport> Shared<T> {
     pub(crate) fn with_machine<R>(&self, act: impl FnOnce(&mut Machine, Timestamp, &mut Effects) -> R) -> R {
         let mut machine = self.machine.lock();
         let mut out = Effects::new();
-        let result = act(&mut machine, self.clock.now(), &mut out);
+        let now = self.clock.now();
+        machine.on_wall_clock(now, self.clock.unix(), &mut out);
+        let result = act(&mut machine, now, &mut out);
         self.publish(&machine);
         for effect in out {
             self.perform(effect);
