@@ -404,6 +404,10 @@ impl BootstrapPlan {
             return interval;
         }
         match (self.mesh_state(), self.first_seed_at) {
+            // A node that starts without its uplink looks for its seeds as often as one that has lost it.
+            (MeshState::Alone, Some(since)) if !self.has_seed_answered && is_seed(target) => {
+                (now.since(since) / OUTAGE_SHARE).max(OUTAGE_INTERVAL_MIN).min(backoff_max)
+            }
             (MeshState::Alone, _) => backoff_max,
             _ if self.uplink == Uplink::Working && is_seed(target) => SPARE_SEED_INTERVAL,
             (MeshState::Shrunk, _) => backoff_max,

@@ -91,13 +91,23 @@ fn slow_attempts_release_their_slots() {
 
 #[test]
 fn failures_back_off_exponentially_up_to_limit() {
-    let mut plan = plan(&[seed(1)]);
+    let mut plan = plan(&[peer(1)]);
     let attempts = run(&mut plan, Timestamp::ZERO, at(10 * MINUTE), |_| false);
     let delays: Vec<_> = attempts.windows(2).map(|pair| pair[1].0 - pair[0].0).collect();
     assert!(delays[0] <= SECOND / 2 && delays[0] >= SECOND / 4, "{delays:?}");
     assert!(delays.iter().all(|delay| *delay <= 30 * SECOND), "{delays:?}");
     assert!(delays[6..].iter().all(|delay| *delay >= 15 * SECOND), "{delays:?}");
     assert!((20..60).contains(&attempts.len()), "{}", attempts.len());
+}
+
+#[test]
+fn node_that_starts_without_its_uplink_backs_off_as_in_an_outage() {
+    let mut plan = plan(&[seed(1)]);
+    let attempts = run(&mut plan, Timestamp::ZERO, at(10 * MINUTE), |_| false);
+    for pair in attempts.windows(2).skip(5) {
+        let limit = (pair[0].0.since(Timestamp::ZERO) / 10).clamp(10 * SECOND, 30 * SECOND);
+        assert!((limit / 2..=limit).contains(&(pair[1].0 - pair[0].0)), "{pair:?}");
+    }
 }
 
 #[test]
