@@ -93,13 +93,13 @@ impl SiteSettings {
                 sleep(changes::CHECK_INTERVAL).await;
                 let mut answers = self.answers.lock().await;
                 let Some(node) = node.upgrade() else { return };
-                // A rollback may have returned to an earlier users file.
-                if !answers.is_empty() || node.operator().config_rollback().is_some() {
-                    let mut record = Record::load(&node);
-                    if record.follow_users_file(&node).is_ok_and(|has_moved| has_moved) {
-                        let _ = files::save(&node, FILE, &record);
-                    }
-                    answers.announce_change(&node, &record.status(&node));
+                if node.operator().config_rollback().is_some()
+                    && let Err(error) = follow_rollback(&node)
+                {
+                    tracing::debug!(%error, "could not update the users file after a rollback; retrying");
+                }
+                if !answers.is_empty() {
+                    answers.announce_change(&node, &Record::load(&node).status(&node));
                 }
             }
         };
@@ -160,6 +160,15 @@ impl SiteSettings {
 fn set_users(node: &Node, users: &[(String, String)]) -> Result<(), FleetError> {
     let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) else { return Ok(()) };
     gateway.set_user_hashes(users).map_err(|error| FleetError::Conflict(error.to_string()))
+}
+
+/// Deletes the withdrawn passwords from the users file to which a rollback has returned.
+fn follow_rollback(node: &Node) -> Result<(), FleetError> {
+    let mut record = Record::load(node);
+    if record.follow_users_file(node)? {
+        files::save(node, FILE, &record)?;
+    }
+    Ok(())
 }
 
 /// Records an attempt that a power cut has interrupted after it had saved its settings. Once they are rolled back, nothing shows
