@@ -78,7 +78,7 @@ pub(super) fn on_peer_refused(node: &Node, event: &NodeEvent) {
     let site = node.inner.trust_store.certified_scope(&board);
     if let Some(site) = site.filter(|site| !mesh.boards_named(site).is_empty()) {
         let message = format!(
-            "a retired board of {site} is still running, and the messages of its devices reach nobody else: switch off {}",
+            "a retired board of {site} has tried to connect; while it runs, its devices' messages reach nobody else: switch off {}",
             board.short()
         );
         node.inner.sites.warn(board, message);
