@@ -20,6 +20,9 @@ const FOLDERS: [&str; 6] =
 /// Ports used in the pages. Each is replaced with a reserved port.
 const PORTS: [&str; 6] = ["8080", "8081", "1883", "1884", "1885", "8883"];
 
+/// The remark of `sites` on the address and the two timing keys that these tests, unlike a reader, set in each node's environment.
+const HARNESS_KEYS: &str = " + 3 own keys";
+
 /// Words that mark a command as running until Ctrl-C. Such commands are started in the background.
 const LONG_RUNNING: [&str; 11] = [
     "-N",
@@ -222,7 +225,7 @@ fn until_printed(user: &User, typed: &str, step: &Step<'_>) {
         let ended = user.shell(typed).output().unwrap();
         let printed =
             [ended.stdout, ended.stderr].map(|printed| String::from_utf8(printed).unwrap()).concat();
-        (ended.status.success(), printed)
+        (ended.status.success(), printed.replace(HARNESS_KEYS, ""))
     });
 }
 
