@@ -334,6 +334,28 @@ fn a_site_without_reports_shows_its_changes_and_an_earlier_users_file_revives_no
 }
 
 #[test]
+fn a_users_file_that_is_chosen_at_the_site_keeps_a_removed_user_and_is_not_current() {
+    let user = User::new();
+    let _server = server(&user, "init");
+    let _van = board(&user, "van", "van");
+    let apply = |gone: &str| {
+        write(&user, &format!("{FILE}\n[site.van]\nusers.gone = {gone}"));
+        succeeds(&user, "apply");
+        wait_for_settings(&user, &[("current", 1)]);
+    };
+    apply("'x'");
+    let earlier = fs::read_to_string(user.home().join(".local/state/macula/van/users")).unwrap();
+    let copy = user.home().join("earlier-users");
+    fs::write(&copy, &earlier).unwrap();
+    apply("[]");
+
+    user.json(&["--node", "van", "config", "set", "gateway.users_file", copy.to_str().unwrap()]);
+    wait_for_settings(&user, &[("refused", 1)]);
+    assert!(user.json(&["sites", "--cached"]).to_string().contains("`gone` has left the file"));
+    assert_eq!(fs::read_to_string(&copy).unwrap(), earlier);
+}
+
+#[test]
 fn an_unusable_users_file_is_refused_and_the_fleet_file_can_replace_it() {
     let user = User::new();
     let _server = server(&user, "init");
