@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
+use std::time::Duration;
 
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin, Value};
@@ -23,6 +24,9 @@ use crate::{Assignment, AssignmentStatus, FleetError, SettingsState, files};
 const FILE: &str = "assignment.json";
 
 const USERS_FILE_KEY: &str = "gateway.users_file";
+
+/// Interval between checks of whether the trial of a users file has ended.
+const TRIAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Maximum number of its own users that a site lists.
 const OWN_USERS_MAX: usize = 16;
@@ -93,11 +97,6 @@ impl SiteSettings {
                 sleep(changes::CHECK_INTERVAL).await;
                 let mut answers = self.answers.lock().await;
                 let Some(node) = node.upgrade() else { return };
-                if node.operator().config_rollback().is_some()
-                    && let Err(error) = follow_rollback(&node)
-                {
-                    tracing::debug!(%error, "could not update the users file after a rollback; retrying");
-                }
                 if !answers.is_empty() {
                     answers.announce_change(&node, &Record::load(&node).status(&node));
                 }
@@ -117,6 +116,10 @@ impl SiteSettings {
         edit_config: impl FnOnce(ConfigEdit) -> F,
     ) -> Result<AssignmentStatus, FleetError> {
         let mut answers = self.answers.lock().await;
+        // A rollback would return to a users file that lacks this assignment's changes, and so revive a removed user.
+        while node.operator().config_on_trial().contains(&USERS_FILE_KEY) {
+            sleep(TRIAL_POLL_INTERVAL).await;
+        }
         let mut record = Record::load(node);
         if assignment.version < record.version {
             return Err(FleetError::Conflict("it has a newer version of the file than this server".into()));
@@ -135,16 +138,20 @@ impl SiteSettings {
         files::save(node, FILE, &record)?;
 
         // A withdrawn password must go even if the settings fail, and these may name a users file that works.
-        let mut users_set = record.set_users(node, &users);
+        let mut users_set = set_users(node, &users);
         if has_new_settings {
+            let earlier = users_file(node);
             record.refusal = record.change_settings(node, edit_config).await.err();
-            if record.users_file.as_ref() != Some(&users_file(node)) {
-                users_set = record.set_users(node, &users);
+            let current = users_file(node);
+            // A crash may have interrupted the last attempt after it had changed the file.
+            if current != earlier || record.users_file.as_ref().is_some_and(|last| *last != current) {
+                users_set = record.delete_withdrawn(node).and_then(|()| set_users(node, &users));
             }
         }
         record.attempt = Some(assignment.attempt);
         record.begun_attempt = None;
         if users_set.is_ok() {
+            record.users_file = Some(users_file(node));
             record.users.retain(|user| assignment.users.contains_key(user));
             record.digest = assignment.digest();
         }
@@ -160,15 +167,6 @@ impl SiteSettings {
 fn set_users(node: &Node, users: &[(String, String)]) -> Result<(), FleetError> {
     let Some(gateway) = node.operator().gateway().filter(|_| !users.is_empty()) else { return Ok(()) };
     gateway.set_user_hashes(users).map_err(|error| FleetError::Conflict(error.to_string()))
-}
-
-/// Deletes the withdrawn passwords from the users file to which a rollback has returned.
-fn follow_rollback(node: &Node) -> Result<(), FleetError> {
-    let mut record = Record::load(node);
-    if record.follow_users_file(node)? {
-        files::save(node, FILE, &record)?;
-    }
-    Ok(())
 }
 
 /// Records an attempt that a power cut has interrupted after it had saved its settings. Once they are rolled back, nothing shows
@@ -204,20 +202,11 @@ impl Record {
         }
     }
 
-    /// Sets the users in the file that the gateway uses now.
-    fn set_users(&mut self, node: &Node, users: &[(String, String)]) -> Result<(), FleetError> {
-        self.follow_users_file(node)?;
-        set_users(node, users)?;
-        self.users_file = Some(users_file(node));
-        Ok(())
-    }
-
-    /// Returns whether the gateway has changed its users file, and then deletes the users and passwords that have left the fleet
-    /// file meanwhile.
-    fn follow_users_file(&mut self, node: &Node) -> Result<bool, FleetError> {
-        let current = users_file(node);
-        if self.users_file.as_ref().is_none_or(|earlier| *earlier == current) {
-            return Ok(false);
+    /// Deletes the users whose passwords have left the fleet file, if that has chosen the gateway's users file.
+    fn delete_withdrawn(&self, node: &Node) -> Result<(), FleetError> {
+        let mut keys = self.settings.keys().chain(&self.removed_keys);
+        if self.refusal.is_some() || !keys.any(|key| key == USERS_FILE_KEY) {
+            return Ok(());
         }
         let removed = BTreeSet::from_iter(&self.removed_users);
         let is_withdrawn = |entry: &(String, String)| {
@@ -225,9 +214,7 @@ impl Record {
             removed.contains(&fingerprint) && !self.assigned_users.contains(&fingerprint)
         };
         let withdrawn = user_hashes(node).unwrap_or_default().into_iter().filter(is_withdrawn);
-        set_users(node, &Vec::from_iter(withdrawn.map(|(user, _)| (user, String::new()))))?;
-        self.users_file = Some(current);
-        Ok(true)
+        set_users(node, &Vec::from_iter(withdrawn.map(|(user, _)| (user, String::new()))))
     }
 
     /// Describes a user of the file that the gateway lacks.

@@ -353,6 +353,14 @@ fn a_users_file_that_is_chosen_at_the_site_keeps_a_removed_user_and_is_not_curre
     wait_for_settings(&user, &[("refused", 1)]);
     assert!(user.json(&["sites", "--cached"]).to_string().contains("`gone` has left the file"));
     assert_eq!(fs::read_to_string(&copy).unwrap(), earlier);
+
+    write(&user, &format!("{FILE}users.added = 'x'"));
+    fleet(&user, "apply --wait 1s");
+    user.wait_for(&["--node", "van", "user", "list"], "the new user", |users| {
+        users.to_string().contains("added")
+    });
+    wait_for_settings(&user, &[("refused", 1)]);
+    assert!(fs::read_to_string(&copy).unwrap().contains("gone"));
 }
 
 #[test]
