@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula_proto::{Clock, NodeId, PublicationTime, UnixMillis};
+use macula_pubsub::Scope;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::store::{Entry, Ledger, TIMELINE_KEY};
@@ -56,8 +57,8 @@ impl fmt::Debug for MeshClock<'_> {
 pub(crate) struct MessageClock {
     timer: Arc<dyn Clock>,
     wall: Option<Arc<dyn WallClock>>,
-    /// `None` on a node with a scope, to which no peer is subordinate.
-    sites: Option<Arc<dyn Visibility>>,
+    sites: Arc<dyn Visibility>,
+    scope: Option<Arc<Scope>>,
     /// Locked after the ledger.
     timeline: Mutex<Timeline>,
     /// Locked after the timeline.
@@ -96,7 +97,8 @@ impl PeerClocks {
 impl MessageClock {
     pub(crate) fn load(timer: Arc<dyn Clock>, config: &DurableConfig, ledger: &Ledger) -> Self {
         let wall = config.wall_clock.clone();
-        let sites = config.scope.is_none().then(|| config.visibility.clone());
+        let sites = config.visibility.clone();
+        let scope = config.scope.clone();
         let trust = wall.as_ref().map_or(ClockTrust::Likely, |wall| wall.trust());
         let now = read(&*timer, wall.as_deref());
         let timeline = Timeline::new(ledger.timeline(), ledger.run(), now, trust);
@@ -105,7 +107,7 @@ impl MessageClock {
             was_trusted: timeline.reference(now.timer).is_some(),
             ..PeerClocks::default()
         };
-        Self { timer, wall, sites, timeline: Mutex::new(timeline), peers: Mutex::new(peers) }
+        Self { timer, wall, sites, scope, timeline: Mutex::new(timeline), peers: Mutex::new(peers) }
     }
 
     /// Returns the [`stored_at`](Entry::stored_at) of new entries, and logs what is needed to date them.
@@ -161,8 +163,7 @@ impl MessageClock {
 
     /// Compares clocks with a peer. `None` means that it does not trust its own.
     pub(crate) fn compare(&self, peer: NodeId, clock: Option<PeerClock>) {
-        let clock =
-            clock.map(|it| it.subordinate(self.sites.as_ref().is_some_and(|sites| sites.is_site(&peer))));
+        let clock = clock.map(|it| it.subordinate(self.scope.is_none() && self.sites.is_site(&peer)));
         let (mut timeline, _) = self.advance();
         let mut peers = self.peers();
         let Some(clock) = clock else {
@@ -183,12 +184,15 @@ impl MessageClock {
     }
 
     /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so.
+    /// A site never goes by the clock of another site, which its server cannot vouch for.
     pub(crate) fn observe(&self, peer: NodeId, clock: Option<PeerClock>) {
         if let Some(clock) = clock {
+            let is_other_site = self.scope.as_ref().is_some_and(|scope| !scope.has_member(&peer))
+                && self.sites.is_site(&peer);
             let (timeline, _) = self.advance();
             let mut peers = self.peers();
             let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
-            if has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock) {
+            if is_other_site || (has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock)) {
                 return peers.record(peer, clock);
             }
         }

@@ -13,7 +13,7 @@ use macula_proto::{
 use macula_pubsub::{DurableOptions, Payload, Scope, SubscribeOptions};
 use macula_stream::{
     Backlog, Delivery, Durable, DurableConfig, DurableError, DurableSubscription, Environment, Limits,
-    MemoryDisk, Outgoing, Placement, Recorded, Storage, WallClock,
+    MemoryDisk, Outgoing, Placement, Recorded, Storage, Visibility, WallClock,
 };
 use macula_testkit::{RunningNode, in_time};
 use macula_transport::memory::{MemoryConfig, MemoryNetwork, MemoryRx, MemoryTransport, MemoryTx};
@@ -34,6 +34,7 @@ pub(crate) struct Mesh {
     pub(crate) gate: Arc<dyn Gate>,
     pub(crate) clock: Arc<SteppingClock>,
     pub(crate) wall_clock: Option<Arc<dyn WallClock>>,
+    pub(crate) visibility: Option<Arc<dyn Visibility>>,
     pub(crate) has_seeds: bool,
     pub(crate) scope: Option<Arc<Scope>>,
     pub(crate) disks: BTreeMap<u16, MemoryDisk>,
@@ -80,6 +81,7 @@ impl Mesh {
             gate: Arc::new(AllowAll),
             clock: Arc::default(),
             wall_clock: None,
+            visibility: None,
             has_seeds: false,
             scope: None,
             disks: BTreeMap::new(),
@@ -113,6 +115,7 @@ impl Mesh {
         let mut config = DurableConfig::default();
         config.storage = storage;
         config.wall_clock.clone_from(&self.wall_clock);
+        config.visibility = self.visibility.clone().unwrap_or(config.visibility);
         config.has_seeds = self.has_seeds;
         config.scope.clone_from(&self.scope);
         config.limits = self.limits;

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_core::Stream as _;
-use macula_proto::{Realm, UnixMillis};
+use macula_proto::{NodeId, Realm, UnixMillis};
 use macula_pubsub::{Message, Payload, Scope, ScopeRules};
 use macula_stream::expiry::{self, LIFETIME};
-use macula_stream::{ClockTrust, Delivery, DurableSubscription, WallClock};
+use macula_stream::{ClockTrust, Delivery, DurableSubscription, Visibility, WallClock};
 use macula_testkit::in_time;
 use macula_transport::memory::Faults;
 use tokio::time::{Instant, sleep};
@@ -192,6 +192,43 @@ async fn a_board_keeps_the_time_of_its_server_when_it_meets_a_wrong_clock() {
     }
     let time = mesh.node(2).now();
     assert!(!time.is_uncertain && time.at.0.abs_diff(NOW) < 10_000, "{time:?}");
+}
+
+#[derive(Debug)]
+struct AllSites;
+
+impl Visibility for AllSites {
+    fn is_hidden_from(&self, _owner: &NodeId, _peer: &NodeId) -> bool {
+        false
+    }
+
+    fn generation(&self) -> u64 {
+        0
+    }
+
+    fn is_site(&self, _node: &NodeId) -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_board_takes_the_time_from_its_own_site_and_not_from_another() {
+    for is_same_site in [true, false] {
+        let mut mesh = Mesh::new(1);
+        mesh.visibility = Some(Arc::new(AllSites));
+        mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Likely));
+        mesh.start(3);
+        let scope =
+            Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+        scope.set_member(id(3), is_same_site);
+        mesh.scope = Some(Arc::new(scope));
+        mesh.wall_clock = Some(clock(NOW, ClockTrust::Unknown));
+        let board = mesh.start(2);
+        mesh.connect(2, 3).await;
+        sleep(Duration::from_secs(5)).await;
+        let time = board.now();
+        assert_eq!((time.at.0 >= NOW + HOUR, time.is_uncertain), (is_same_site, !is_same_site), "{time:?}");
+    }
 }
 
 /// Starts a server with the subscription `archive` and a board, and connects them.
