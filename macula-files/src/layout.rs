@@ -141,6 +141,9 @@ pub const ENTRIES: &[Entry] = {
         Entry::new("users", "the gateway's users, unless another file is configured", Replaced)
             .shared()
             .kept_in_reset(),
+        Entry::new("withdrawn-users.json", "the users and passwords that have left the fleet file", Mirrored)
+            .kept_in_reset()
+            .new_in_this_release(),
         Entry::new("users.made", "the mark that there have been users", Replaced),
         Entry::new("tokens.json", "hashes of access tokens", Replaced),
         Entry::new("sessions.json", "browser sessions", Replaced),

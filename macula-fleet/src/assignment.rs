@@ -3,10 +3,9 @@
 //! The change is an ordinary remote one, with its consent and its trial. `assignment.json` records which keys and users
 //! came from the file, so that they go when it no longer has them, and so that failed settings are not tried again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
-use std::time::Duration;
 
 use macula::config::fleet::{KEEP_LISTENERS_KEY, is_for_enrolment, is_listener, is_site_only};
 use macula::config::{ConfigEdit, Origin, Value};
@@ -25,14 +24,8 @@ const FILE: &str = "assignment.json";
 
 const USERS_FILE_KEY: &str = "gateway.users_file";
 
-/// Interval between checks of whether the trial of a users file has ended.
-const TRIAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Maximum number of its own users that a site lists.
 const OWN_USERS_MAX: usize = 16;
-
-/// Maximum number of removed users and replaced passwords that a site remembers.
-const REMOVED_USERS_MAX: usize = 16_384;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
@@ -50,15 +43,6 @@ struct Record {
     /// The keys that the file no longer has, and that had a saved value.
     removed_keys: Vec<String>,
     users: Vec<String>,
-    /// The [fingerprints](fingerprint) of the file's users.
-    #[serde(default)]
-    assigned_users: BTreeSet<String>,
-    /// Those of the last users and passwords that have left the file, by which an older users file is recognized.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    removed_users: Vec<String>,
-    /// The users file in which the users were last set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    users_file: Option<String>,
     /// Whether this record replaces a damaged one, and so may omit users and keys that came from the file.
     #[serde(default)]
     is_incomplete: bool,
@@ -116,10 +100,6 @@ impl SiteSettings {
         edit_config: impl FnOnce(ConfigEdit) -> F,
     ) -> Result<AssignmentStatus, FleetError> {
         let mut answers = self.answers.lock().await;
-        // A rollback would return to a users file that lacks this assignment's changes, and so revive a removed user.
-        while node.operator().config_on_trial().contains(&USERS_FILE_KEY) {
-            sleep(TRIAL_POLL_INTERVAL).await;
-        }
         let mut record = Record::load(node);
         if assignment.version < record.version {
             return Err(FleetError::Conflict("it has a newer version of the file than this server".into()));
@@ -133,7 +113,6 @@ impl SiteSettings {
         }
         let has_new_settings =
             record.attempt != Some(assignment.attempt) || record.settings != assignment.settings;
-        record.note_removals(&user_hashes(node).unwrap_or_default(), assignment);
         let users = record.begin(node, assignment, has_new_settings);
         files::save(node, FILE, &record)?;
 
@@ -142,16 +121,13 @@ impl SiteSettings {
         if has_new_settings {
             let earlier = users_file(node);
             record.refusal = record.change_settings(node, edit_config).await.err();
-            let current = users_file(node);
-            // A crash may have interrupted the last attempt after it had changed the file.
-            if current != earlier || record.users_file.as_ref().is_some_and(|last| *last != current) {
-                users_set = record.delete_withdrawn(node).and_then(|()| set_users(node, &users));
+            if users_file(node) != earlier {
+                users_set = set_users(node, &users);
             }
         }
         record.attempt = Some(assignment.attempt);
         record.begun_attempt = None;
         if users_set.is_ok() {
-            record.users_file = Some(users_file(node));
             record.users.retain(|user| assignment.users.contains_key(user));
             record.digest = assignment.digest();
         }
@@ -194,27 +170,12 @@ impl Record {
         let id = node.node_id().to_string();
         match files::load::<Self>(node, FILE) {
             Some(record) if record.node == id => record,
-            Some(Self { users, assigned_users, removed_users, is_incomplete, .. }) => {
-                Self { node: id, users, assigned_users, removed_users, is_incomplete, ..Self::default() }
+            Some(Self { users, is_incomplete, .. }) => {
+                Self { node: id, users, is_incomplete, ..Self::default() }
             }
             // With version 0, the site would count as new, and would not wait for its stage.
             None => Self { node: id, version: 1, is_incomplete: true, ..Self::default() },
         }
-    }
-
-    /// Deletes the users whose passwords have left the fleet file, if that has chosen the gateway's users file.
-    fn delete_withdrawn(&self, node: &Node) -> Result<(), FleetError> {
-        let mut keys = self.settings.keys().chain(&self.removed_keys);
-        if self.refusal.is_some() || !keys.any(|key| key == USERS_FILE_KEY) {
-            return Ok(());
-        }
-        let removed = BTreeSet::from_iter(&self.removed_users);
-        let is_withdrawn = |entry: &(String, String)| {
-            let fingerprint = fingerprint(entry);
-            removed.contains(&fingerprint) && !self.assigned_users.contains(&fingerprint)
-        };
-        let withdrawn = user_hashes(node).unwrap_or_default().into_iter().filter(is_withdrawn);
-        set_users(node, &Vec::from_iter(withdrawn.map(|(user, _)| (user, String::new()))))
     }
 
     /// Describes a user of the file that the gateway lacks.
@@ -227,11 +188,8 @@ impl Record {
         Some(format!("the user `{user}` was removed at the site"))
     }
 
-    /// Describes a password that differs from the file's, or a removed user that is back with its password.
+    /// Describes a password that differs from the file's.
     fn changed_user(&self, present: &[(String, String)]) -> Option<String> {
-        if let Some((user, _)) = self.returned_user(present) {
-            return Some(format!("the user `{user}` has left the file, but is back at the site"));
-        }
         let (_, expected) = self.digest.split_once('.')?;
         let mut hashes: BTreeMap<String, String> = BTreeMap::new();
         for (user, line) in present.iter().filter(|(user, _)| self.users.binary_search(user).is_ok()) {
@@ -242,26 +200,6 @@ impl Record {
             return Some(format!("the user `{user}` is missing from the site's users file"));
         }
         (digest_of(self.attempt?, &hashes) != expected).then(|| "a password was changed at the site".into())
-    }
-
-    fn returned_user<'a>(&self, present: &'a [(String, String)]) -> Option<&'a (String, String)> {
-        let removed = BTreeSet::from_iter(&self.removed_users);
-        present
-            .iter()
-            .find(|it| self.users.binary_search(&it.0).is_err() && removed.contains(&fingerprint(it)))
-    }
-
-    /// Remembers the users that an assignment removes or changes, both as the file had them and as they are `present`.
-    fn note_removals(&mut self, present: &[(String, String)], assignment: &Assignment) {
-        let assigned = assignment.users.clone().into_iter().map(|entry| fingerprint(&entry)).collect();
-        let earlier = std::mem::replace(&mut self.assigned_users, assigned);
-        self.removed_users.extend(earlier.difference(&self.assigned_users).cloned());
-        for entry @ (user, _) in present.iter().filter(|(user, _)| !assignment.users.contains_key(user)) {
-            if self.users.contains(user) && !self.removed_users.contains(&fingerprint(entry)) {
-                self.removed_users.push(fingerprint(entry));
-            }
-        }
-        self.removed_users.drain(..self.removed_users.len().saturating_sub(REMOVED_USERS_MAX));
     }
 
     /// Describes the users and saved values that may be left over from a damaged record.
@@ -466,11 +404,6 @@ fn user_hashes(node: &Node) -> Option<Vec<(String, String)>> {
     node.operator().gateway()?.user_hashes().ok()
 }
 
-/// Returns a hash of a user's name and password hashes.
-fn fingerprint(entry: &(String, String)) -> String {
-    digest_of(0, &[entry.clone()].into())
-}
-
 fn is_saved(node: &Node, key: &str) -> bool {
     node.operator().get_config_at_next_start(key).is_ok_and(|entry| entry.origin == Origin::Saved)
 }
@@ -482,7 +415,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_files_passwords_count_and_a_removed_user_is_reported_when_it_returns() {
+    fn only_the_files_passwords_count() {
         let users = |entries: &[(&str, &str)]| {
             Vec::from_iter(entries.iter().map(|(name, hash)| (name.to_string(), hash.to_string())))
         };
@@ -491,35 +424,22 @@ mod tests {
             users: users(&[("a", "1")]).into_iter().collect(),
             ..Assignment::default()
         };
-        let mut record = Record { users: vec!["a".into(), "b".into()], ..Record::default() };
-        let earlier = users(&[("a", "1"), ("b", "2")]);
-        record.note_removals(&earlier, &assignment);
-        record = Record { users: vec!["a".into()], attempt: Some(2), digest: assignment.digest(), ..record };
+        let record = Record {
+            users: vec!["a".into()],
+            attempt: Some(2),
+            digest: assignment.digest(),
+            ..Record::default()
+        };
 
         for (present, is_current) in [
             (users(&[("own", "3"), ("a", "1")]), true),
             (users(&[("a", "1"), ("b", "set at the site")]), true),
             (users(&[("a", "by hand")]), false),
             (users(&[("a", "by hand"), ("a", "1")]), false),
-            (earlier.clone(), false),
+            (users(&[("own", "3")]), false),
         ] {
             assert_eq!(record.changed_user(&present).is_none(), is_current, "{present:?}");
         }
-        record.note_removals(&earlier, &assignment);
-        assert_eq!(record.users, ["a"], "an attempt deletes no user that the site may have added");
-    }
-
-    #[test]
-    fn a_removed_user_is_recognized_by_each_password_that_the_file_gave_it() {
-        let user = |hash: &str| ("a".to_owned(), hash.to_owned());
-        let mut record = Record::default();
-        for users in [[user("1")].into(), [user("2")].into(), BTreeMap::new()] {
-            record.note_removals(&[], &Assignment { users, ..Assignment::default() });
-        }
-        assert_eq!(
-            ["1", "2", "set at the site"].map(|hash| record.returned_user(&[user(hash)]).is_some()),
-            [true, true, false]
-        );
     }
 
     #[tokio::test]

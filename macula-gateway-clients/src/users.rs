@@ -11,6 +11,7 @@ mod password;
 mod rights;
 mod stamp;
 mod verifier;
+mod withdrawn;
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -31,6 +32,7 @@ use file::Table;
 use marker::UsersMarker;
 use rights::UserRights;
 use verifier::Verifier;
+use withdrawn::WithdrawnEntries;
 
 pub use access::Access;
 pub use access::Credential;
@@ -96,7 +98,14 @@ impl Users {
     /// Returns the configured users file, or the default one in the data directory.
     pub fn file(&self) -> Option<UsersFile> {
         let configured = self.node.operator().config().gateway.users_file.clone();
-        configured.or_else(|| Some(self.node.operator().data_dir()?.join("users"))).map(UsersFile::at)
+        let Some(directory) = self.node.operator().data_dir() else { return configured.map(UsersFile::at) };
+        let file = UsersFile::at(configured.unwrap_or_else(|| directory.join("users")));
+        Some(file.without(WithdrawnEntries::in_directory(directory)))
+    }
+
+    /// Makes the next [`reload`](Self::reload) read the users file, whose entries may have been withdrawn without a change to it.
+    pub fn invalidate(&self) {
+        self.read.lock().stamp = None;
     }
 
     /// Rereads the files that have changed.

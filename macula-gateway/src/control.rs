@@ -209,9 +209,10 @@ impl GatewayHooks for GatewayControl {
 
     fn set_user_hashes(&self, users: &[(String, String)]) -> Result<(), UserError> {
         let hub = self.hub.upgrade().ok_or_else(|| UserError::Unavailable("the gateway is closed".into()))?;
-        Self::users_file(&hub)?.set_hashes(users).map_err(user_error)?;
+        let result = Self::users_file(&hub)?.set_hashes(users);
+        hub.users.invalidate();
         hub.refresh();
-        Ok(())
+        result.map_err(user_error)
     }
 
     fn hash_passwords(

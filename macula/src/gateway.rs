@@ -130,7 +130,7 @@ pub trait GatewayHooks: Send + Sync + 'static {
     /// Changes several users at once. Each has one or two password hashes, separated by a space, or none to be removed.
     ///
     /// # Errors
-    /// Returns a [`UserError`], and leaves the users unchanged.
+    /// Returns a [`UserError`]. The earlier passwords of these users may have become invalid all the same.
     fn set_user_hashes(&self, _users: &[(String, String)]) -> Result<(), UserError> {
         Err(UserError::Unavailable("this gateway accepts no password hashes".into()))
     }

@@ -240,7 +240,17 @@ fn a_board_serves_its_devices_before_its_approval_and_the_server_follows_it() {
         .map(|it| it.unwrap().file_name())
         .collect();
     left.sort();
-    assert_eq!(left, ["assignment.json", "assignment.json.copy", "lock", "users"]);
+    assert_eq!(
+        left,
+        [
+            "assignment.json",
+            "assignment.json.copy",
+            "lock",
+            "users",
+            "withdrawn-users.json",
+            "withdrawn-users.json.copy"
+        ]
+    );
     write(&user, &FILE.replace("users.sensor", "users.other"));
     succeeds(&user, "apply --wait 1s");
     let clone = board(&user, "van", "shop");
@@ -334,7 +344,7 @@ fn a_site_without_reports_shows_its_changes_and_an_earlier_users_file_revives_no
 }
 
 #[test]
-fn a_users_file_that_is_chosen_at_the_site_keeps_a_removed_user_and_is_not_current() {
+fn a_users_file_that_is_chosen_at_the_site_keeps_a_removed_user_without_admitting_it() {
     let user = User::new();
     let _server = server(&user, "init");
     let _van = board(&user, "van", "van");
@@ -350,17 +360,13 @@ fn a_users_file_that_is_chosen_at_the_site_keeps_a_removed_user_and_is_not_curre
     apply("[]");
 
     user.json(&["--node", "van", "config", "set", "gateway.users_file", copy.to_str().unwrap()]);
-    wait_for_settings(&user, &[("refused", 1)]);
-    assert!(user.json(&["sites", "--cached"]).to_string().contains("`gone` has left the file"));
-    assert_eq!(fs::read_to_string(&copy).unwrap(), earlier);
+    let is_admitted = || Device::connect(&mqtt(&user, "van"), "gone", Some(("gone", "x"))).1 == 0;
+    assert!(!is_admitted() && sensor(&user, "van", "old").is_some());
 
     write(&user, &format!("{FILE}users.added = 'x'"));
-    fleet(&user, "apply --wait 1s");
-    user.wait_for(&["--node", "van", "user", "list"], "the new user", |users| {
-        users.to_string().contains("added")
-    });
-    wait_for_settings(&user, &[("refused", 1)]);
-    assert!(fs::read_to_string(&copy).unwrap().contains("gone"));
+    succeeds(&user, "apply");
+    wait_for_settings(&user, &[("current", 1)]);
+    assert!(!is_admitted() && fs::read_to_string(&copy).unwrap().contains("gone"));
 }
 
 #[test]

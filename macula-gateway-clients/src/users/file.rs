@@ -12,6 +12,7 @@ use macula::config::fleet::is_hash;
 use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
+use super::withdrawn::WithdrawnEntries;
 
 /// User name of clients without credentials. Policies refer to it as `user:anonymous`.
 pub const ANONYMOUS: &str = "anonymous";
@@ -37,6 +38,7 @@ const NO_USERS: &str = "# There are no users.\n";
 #[derive(Clone, Debug)]
 pub struct UsersFile {
     path: PathBuf,
+    withdrawn: Option<WithdrawnEntries>,
 }
 
 /// An error from reading or changing a users file.
@@ -150,7 +152,12 @@ fn is_name(name: &str) -> bool {
 impl UsersFile {
     /// Creates a handle for the file at `path`, which need not exist yet.
     pub fn at(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into() }
+        Self { path: path.into(), withdrawn: None }
+    }
+
+    /// Makes the handle ignore the `withdrawn` entries, and add those that [`set_hashes`](Self::set_hashes) supersedes.
+    pub(super) fn without(self, withdrawn: WithdrawnEntries) -> Self {
+        Self { withdrawn: Some(withdrawn), ..self }
     }
 
     /// Returns the path of the file.
@@ -174,7 +181,7 @@ impl UsersFile {
     /// # Errors
     /// As for [`names`](Self::names).
     pub fn hashes(&self) -> Result<Vec<(String, String)>, UsersError> {
-        let text = self.text()?.unwrap_or_default();
+        let text = self.valid_text()?.unwrap_or_default();
         let entries = text.lines().filter_map(|line| trimmed(line).split_once(':'));
         Ok(entries.map(|(name, hashes)| (name.to_owned(), hashes.to_owned())).collect())
     }
@@ -243,7 +250,10 @@ impl UsersFile {
     /// As for [`check`](Self::check) and [`remove`](Self::remove). The file is unchanged in that case.
     pub fn set_hashes(&self, users: &[(String, String)]) -> Result<(), UsersError> {
         users.iter().try_for_each(|(name, hashes)| Self::check(name, hashes))?;
-        self.change(users).map(drop)
+        let present = self.hashes().unwrap_or_default();
+        // Either step alone ends a user's access, so neither depends on the other's success.
+        let withdrawn = self.withdrawn.as_ref().map_or(Ok(()), |it| it.update(users, &present));
+        self.change(users).and(withdrawn)
     }
 
     /// Removes a user, and returns whether the user existed.
@@ -261,7 +271,19 @@ impl UsersFile {
 
     /// Parses the file. Returns `None` if it does not exist.
     pub(super) fn table(&self) -> Result<Option<Table>, UsersError> {
-        Ok(self.text()?.map(|text| Table::read(&text)))
+        Ok(self.valid_text()?.map(|text| Table::read(&text)))
+    }
+
+    /// Returns the text with a comment in place of each withdrawn entry.
+    fn valid_text(&self) -> Result<Option<String>, UsersError> {
+        let text = self.text()?;
+        let Some((text, withdrawn)) = text.as_ref().zip(self.withdrawn.as_ref()) else { return Ok(text) };
+        let is_withdrawn = withdrawn.matcher();
+        let lines = text.lines().map(|line| match trimmed(line).split_once(':') {
+            Some((name, hashes)) if is_withdrawn(name, hashes) => "#",
+            _ => line,
+        });
+        Ok(Some(lines.flat_map(|line| [line, "\n"]).collect()))
     }
 
     fn text(&self) -> Result<Option<String>, UsersError> {
