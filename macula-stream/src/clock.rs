@@ -158,7 +158,9 @@ impl MessageClock {
 
     /// Lets a peer withdraw the confirmation of this node's clock, even if another one has given it.
     pub(crate) fn defer_to(&self, peer: NodeId) {
-        self.peers.lock().witness = Some(peer);
+        if !self.is_other_site(&peer) {
+            self.peers.lock().witness = Some(peer);
+        }
     }
 
     /// Compares clocks with a peer. `None` means that it does not trust its own.
@@ -173,6 +175,9 @@ impl MessageClock {
             return;
         };
         peers.record(peer, clock);
+        if self.is_other_site(&peer) {
+            return;
+        }
         peers.source = Some(peer);
         if peers.witness == Some(peer) {
             timeline.reconsider(clock);
@@ -183,20 +188,30 @@ impl MessageClock {
         timeline.compare(clock);
     }
 
-    /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so.
-    /// A site never goes by the clock of another site, which its server cannot vouch for.
+    /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so. A board
+    /// also prefers the time that it has from an absent server to that of another board.
     pub(crate) fn observe(&self, peer: NodeId, clock: Option<PeerClock>) {
         if let Some(clock) = clock {
-            let is_other_site = self.scope.as_ref().is_some_and(|scope| !scope.has_member(&peer))
-                && self.sites.is_site(&peer);
             let (timeline, _) = self.advance();
             let mut peers = self.peers();
-            let has_source = peers.source.is_some_and(|it| it != peer && peers.leads.contains_key(&it));
-            if is_other_site || (has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock)) {
+            let is_preferred = |source: NodeId| {
+                peers.leads.contains_key(&source) || (self.is_in_scope(&peer) && !self.is_in_scope(&source))
+            };
+            let has_source = peers.source.is_some_and(|source| source != peer && is_preferred(source));
+            if has_source && timeline.is_borrowed() && !timeline.is_vindicated_by(clock) {
                 return peers.record(peer, clock);
             }
         }
         self.compare(peer, clock);
+    }
+
+    fn is_in_scope(&self, peer: &NodeId) -> bool {
+        self.scope.as_ref().is_some_and(|scope| scope.has_member(peer))
+    }
+
+    /// Returns whether this node and `peer` are different sites, neither of which may date the other's messages.
+    fn is_other_site(&self, peer: &NodeId) -> bool {
+        self.scope.is_some() && !self.is_in_scope(peer) && self.sites.is_site(peer)
     }
 
     /// Returns the milliseconds by which a peer's trusted clock is ahead. The value changes only if a clock does.

@@ -194,6 +194,30 @@ async fn a_board_keeps_the_time_of_its_server_when_it_meets_a_wrong_clock() {
     assert!(!time.is_uncertain && time.at.0.abs_diff(NOW) < 10_000, "{time:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_board_keeps_the_time_of_an_absent_server_when_it_meets_a_wrong_neighbour() {
+    let mut mesh = Mesh::new(1);
+    mesh.wall_clock = Some(clock(NOW, ClockTrust::Likely));
+    mesh.start(1);
+    let scope =
+        Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+    (2..=3).for_each(|n| scope.set_member(id(n), true));
+    mesh.scope = Some(Arc::new(scope));
+    mesh.wall_clock = Some(clock(0, ClockTrust::Unknown));
+    let board = mesh.start(2);
+    mesh.connect(2, 1).await;
+    sleep(Duration::from_secs(5)).await;
+    mesh.cut_power(1).await;
+    sleep(Duration::from_secs(60)).await;
+
+    mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Likely));
+    mesh.start(3);
+    mesh.connect(2, 3).await;
+    sleep(Duration::from_secs(5)).await;
+    let time = board.now();
+    assert!(!time.is_uncertain && time.at.0.abs_diff(NOW) < HOUR / 2, "{time:?}");
+}
+
 #[derive(Debug)]
 struct AllSites;
 
@@ -217,15 +241,18 @@ async fn a_board_takes_the_time_from_its_own_site_and_not_from_another() {
         let mut mesh = Mesh::new(1);
         mesh.visibility = Some(Arc::new(AllSites));
         mesh.wall_clock = Some(clock(NOW + HOUR, ClockTrust::Likely));
-        mesh.start(3);
-        let scope =
-            Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", ScopeRules::default()).unwrap();
+        let mut lights = subscribe(&mesh.start(3), "lights", "sites.van.door").await;
+        let mut rules = ScopeRules::default();
+        rules.export.push("door".parse().unwrap());
+        let scope = Scope::new(Realm::default(), &"sites".parse().unwrap(), "van", rules).unwrap();
         scope.set_member(id(3), is_same_site);
         mesh.scope = Some(Arc::new(scope));
         mesh.wall_clock = Some(clock(NOW, ClockTrust::Unknown));
         let board = mesh.start(2);
         mesh.connect(2, 3).await;
         sleep(Duration::from_secs(5)).await;
+        publish(&board, "sites.van.door", "open").await.unwrap();
+        next(&mut lights).await;
         let time = board.now();
         assert_eq!((time.at.0 >= NOW + HOUR, time.is_uncertain), (is_same_site, !is_same_site), "{time:?}");
     }
