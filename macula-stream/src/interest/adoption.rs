@@ -174,7 +174,15 @@ fn new_sources(table: &Table, ledger: &Ledger, me: NodeId, heir: ReaderId) -> Ve
             && reader.destination.subscription != heir.subscription
             && !reader.destination.is_inherited()
     });
-    let sources = adopted.into_iter().flat_map(readers_of).chain(earlier);
+    // A board may be replaced before it has received the backlog that has moved to it from its own predecessor.
+    let has_moved_to_adopted = |it: &Destination| {
+        it.definition.is_proxy()
+            && it.realm == heir.realm
+            && !adopted.contains(&owner_key(it, me))
+            && it.target().is_some_and(|(node, _)| adopted.contains(&node_key(node.as_bytes())))
+    };
+    let moved = ledger.readers().filter(|(_, reader)| has_moved_to_adopted(&reader.destination));
+    let sources = adopted.iter().copied().flat_map(readers_of).chain(earlier).chain(moved);
     let backlogs = sources.filter(|(_, it)| !it.destination.is_local() && it.queued_messages() > 0);
     backlogs.map(|(id, _)| id).collect()
 }

@@ -513,6 +513,34 @@ async fn a_second_replacement_counts_the_commands_that_no_device_has_claimed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn commands_that_a_second_board_has_never_received_keep_their_order_at_a_third() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let first = failed_board(&world, &server, &lan).await;
+    let second = start(board(&world, &lan, "second").ticket(&ticket(&server, &lan).await)).await;
+    second.node().operator().proxy().pause_intake(10 * MINUTE);
+    drop(subscriber(&second, persistent("valve"), "valve/set").await);
+    drop(subscriber(&second, persistent("lamp"), "lamp/set").await);
+    replace(&server, first, &second).await;
+    sleep(10 * SECOND).await;
+    let id = second.node().node_id();
+    stop(second, &lan).await;
+    send_commands(&server, 1..3).await;
+
+    mark(&server, id).await;
+    let third = new_board(&world, &server, &lan).await;
+    let mut valve = subscriber(&third, persistent("valve"), "valve/set").await;
+    sleep(20 * SECOND).await;
+    let operator = server.node().operator();
+    operator
+        .assign_durable(server.node().realm(), id, GATEWAY_SUBSCRIPTION, third.node().node_id())
+        .await
+        .unwrap();
+    replace(&server, id, &third).await;
+    assert_eq!(received(&mut valve).await, commands(0..3));
+}
+
+#[tokio::test(start_paused = true)]
 async fn commands_wait_for_each_of_several_marked_boards() {
     for unjoined in [0, 255].map(|byte| NodeId::from_bytes([byte; 32])) {
         let (world, server) = World::start().await;
