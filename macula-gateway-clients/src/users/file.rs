@@ -252,7 +252,11 @@ impl UsersFile {
         users.iter().try_for_each(|(name, hashes)| Self::check(name, hashes))?;
         let present = self.hashes().unwrap_or_default();
         // Either step alone ends a user's access, so neither depends on the other's success.
-        let withdrawn = self.withdrawn.as_ref().map_or(Ok(()), |it| it.update(users, &present));
+        let withdrawn = self.withdrawn.as_ref().map_or(Ok(()), |withdrawn| {
+            withdrawn
+                .update(users, &present)
+                .map_err(|cause| UsersError::File { path: withdrawn.path().into(), cause })
+        });
         self.change(users).and(withdrawn)
     }
 

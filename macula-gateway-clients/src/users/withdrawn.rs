@@ -4,12 +4,12 @@
 //! admit their users in the meantime, and would change a file that may be the operator's.
 
 use std::collections::{BTreeMap, HashSet};
+use std::io;
 use std::path::Path;
 
 use macula::data_dir::{MirroredFile, checksummed};
 use serde::{Deserialize, Serialize};
 
-use super::UsersError;
 use crate::hash::hash;
 
 /// Maximum number of withdrawn entries. The oldest are forgotten first.
@@ -39,11 +39,7 @@ impl WithdrawnEntries {
     }
 
     /// Withdraws the entries that `users` supersede, both as they were assigned and as they are `present` in the users file.
-    pub(super) fn update(
-        &self,
-        users: &[(String, String)],
-        present: &[(String, String)],
-    ) -> Result<(), UsersError> {
+    pub(super) fn update(&self, users: &[(String, String)], present: &[(String, String)]) -> io::Result<()> {
         let earlier = self.load();
         let mut record = earlier.clone();
         let names: HashSet<&String> = users.iter().map(|(name, _)| name).collect();
@@ -63,10 +59,11 @@ impl WithdrawnEntries {
         if record == earlier {
             return Ok(());
         }
-        serde_json::to_vec(&record)
-            .map_err(std::io::Error::from)
-            .and_then(|json| self.0.write(&checksummed::wrap(&json)))
-            .map_err(|cause| UsersError::File { path: self.0.path().to_owned(), cause })
+        self.0.write(&checksummed::wrap(&serde_json::to_vec(&record)?))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        self.0.path()
     }
 
     fn load(&self) -> Record {
@@ -78,7 +75,7 @@ impl WithdrawnEntries {
             tracing::warn!(
                 cause,
                 "cannot use {}, so all users in the users file count",
-                self.0.path().display()
+                self.path().display()
             );
         });
         loaded.ok().flatten().unwrap_or_default()
