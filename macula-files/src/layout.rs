@@ -19,6 +19,9 @@ pub const RESTORE_SCRATCH: &str = "restore.tmp";
 /// The name of that directory once it is complete, while its entries are moved up.
 pub const RESTORE_VERIFIED: &str = "restore.verified";
 
+/// The file with the passwords that a fleet file has removed or replaced.
+pub const WITHDRAWN_USERS: &str = "withdrawn-users.json";
+
 /// The suffixes of companions: a second copy, an unreadable database, recent changes, the mark that the entry was created, its
 /// next version, space for a full disk, and a record that detects a copied or restored entry.
 const COMPANIONS: [&str; 7] = [".copy", ".damaged", ".journal", ".made", ".new", ".reserve", ".stamp"];
@@ -141,7 +144,7 @@ pub const ENTRIES: &[Entry] = {
         Entry::new("users", "the gateway's users, unless another file is configured", Replaced)
             .shared()
             .kept_in_reset(),
-        Entry::new("withdrawn-users.json", "the users and passwords that have left the fleet file", Mirrored)
+        Entry::new(WITHDRAWN_USERS, "the users and passwords that have left the fleet file", Mirrored)
             .kept_in_reset()
             .new_in_this_release(),
         Entry::new("users.made", "the mark that there have been users", Replaced),

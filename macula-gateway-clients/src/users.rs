@@ -32,7 +32,7 @@ use file::Table;
 use marker::UsersMarker;
 use rights::UserRights;
 use verifier::Verifier;
-use withdrawn::WithdrawnEntries;
+use withdrawn::WithdrawnPasswords;
 
 pub use access::Access;
 pub use access::Credential;
@@ -100,7 +100,7 @@ impl Users {
         let configured = self.node.operator().config().gateway.users_file.clone();
         let Some(directory) = self.node.operator().data_dir() else { return configured.map(UsersFile::at) };
         let file = UsersFile::at(configured.unwrap_or_else(|| directory.join("users")));
-        Some(file.without(WithdrawnEntries::in_directory(directory)))
+        Some(file.without(WithdrawnPasswords::in_directory(directory)))
     }
 
     /// Makes the next [`reload`](Self::reload) read the users file, whose entries may have been withdrawn without a change to it.

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use macula_files::layout::WITHDRAWN_USERS;
 use macula_files::replace_own;
 pub(super) use macula_files::upgrade::TRIAL_FILE;
 use macula_files::upgrade::{FORMAT, RELEASE_FILE, read_release};
@@ -36,6 +37,14 @@ pub fn record_start(directory: &Path) -> io::Result<()> {
     // Releases before 0.4.0 do not record themselves. The key is no evidence, because enrolment creates it too.
     if [RELEASE_FILE, "node.name", "gateway.redb"].iter().any(|name| directory.join(name).exists()) {
         replace_own(&directory.join(TRIAL_FILE), &[])?;
+    }
+    // Release 0.4.0 may have made a withdrawn password valid again, without updating that record.
+    if recorded.as_ref().is_some_and(|(version, _)| version.starts_with("0.4.")) {
+        for name in [&format!("{WITHDRAWN_USERS}.copy"), WITHDRAWN_USERS] {
+            if directory.join(name).exists() {
+                fs::remove_file(directory.join(name))?;
+            }
+        }
     }
     let format = recorded.map_or(1, |(_, format)| format);
     replace_own(&directory.join(RELEASE_FILE), format!("{VERSION} {format}\n").as_bytes())

@@ -62,3 +62,14 @@ fn a_raised_format_outlasts_an_upgrade() {
     start(&directory);
     assert_eq!(macula_files::upgrade::read_release(directory.path()).unwrap().1, 2);
 }
+
+#[test]
+fn withdrawn_passwords_are_forgotten_only_after_a_release_that_ignores_them() {
+    for (release, is_kept) in [("0.4.0 1\n", false), ("99.0.0 1\n", true)] {
+        let directory = directory_with("release", release);
+        let files = ["withdrawn-users.json", "withdrawn-users.json.copy"].map(|it| directory.path().join(it));
+        files.iter().for_each(|file| fs::write(file, "").unwrap());
+        start(&directory);
+        assert_eq!(files.map(|file| file.exists()), [is_kept; 2], "{release}");
+    }
+}

@@ -12,7 +12,7 @@ use macula::config::fleet::is_hash;
 use macula::data_dir::file::{lock_directory, replace};
 
 use super::password::PasswordHash;
-use super::withdrawn::WithdrawnEntries;
+use super::withdrawn::WithdrawnPasswords;
 
 /// User name of clients without credentials. Policies refer to it as `user:anonymous`.
 pub const ANONYMOUS: &str = "anonymous";
@@ -38,7 +38,7 @@ const NO_USERS: &str = "# There are no users.\n";
 #[derive(Clone, Debug)]
 pub struct UsersFile {
     path: PathBuf,
-    withdrawn: Option<WithdrawnEntries>,
+    withdrawn: Option<WithdrawnPasswords>,
 }
 
 /// An error from reading or changing a users file.
@@ -155,8 +155,8 @@ impl UsersFile {
         Self { path: path.into(), withdrawn: None }
     }
 
-    /// Makes the handle ignore the `withdrawn` entries, and add those that [`set_hashes`](Self::set_hashes) supersedes.
-    pub(super) fn without(self, withdrawn: WithdrawnEntries) -> Self {
+    /// Makes the handle ignore the `withdrawn` passwords, and add those that [`set_hashes`](Self::set_hashes) supersedes.
+    pub(super) fn without(self, withdrawn: WithdrawnPasswords) -> Self {
         Self { withdrawn: Some(withdrawn), ..self }
     }
 
@@ -278,16 +278,17 @@ impl UsersFile {
         Ok(self.valid_text()?.map(|text| Table::read(&text)))
     }
 
-    /// Returns the text with a comment in place of each withdrawn entry.
+    /// Returns the text without the withdrawn passwords. An entry that has no other becomes a comment.
     fn valid_text(&self) -> Result<Option<String>, UsersError> {
         let text = self.text()?;
         let Some((text, withdrawn)) = text.as_ref().zip(self.withdrawn.as_ref()) else { return Ok(text) };
         let is_withdrawn = withdrawn.matcher();
-        let lines = text.lines().map(|line| match trimmed(line).split_once(':') {
-            Some((name, hashes)) if is_withdrawn(name, hashes) => "#",
-            _ => line,
-        });
-        Ok(Some(lines.flat_map(|line| [line, "\n"]).collect()))
+        let valid_line = |line: &str| {
+            let Some((name, hashes)) = trimmed(line).split_once(':') else { return format!("{line}\n") };
+            let valid = Vec::from_iter(hashes.split(' ').filter(|hash| !is_withdrawn(name, hash)));
+            if valid.is_empty() { "#\n".to_owned() } else { format!("{name}:{}\n", valid.join(" ")) }
+        };
+        Ok(Some(text.lines().map(valid_line).collect()))
     }
 
     fn text(&self) -> Result<Option<String>, UsersError> {
