@@ -23,6 +23,12 @@ pub trait ScopeBoundary: Send + Sync + 'static {
     /// Returns whether the mesh gets the scope's value or tombstone.
     fn may_leave(&self, name: &Name, is_tombstone: bool) -> bool;
 
+    /// Returns whether a value that [may not leave](Self::may_leave) otherwise has come from the mesh, which gets it back after
+    /// a loss. The node through which it has entered the scope may be gone.
+    fn may_return(&self, _name: &Name, _value: &Bytes) -> bool {
+        false
+    }
+
     /// Returns whether the scope accepts the mesh's value or tombstone.
     fn may_enter(&self, name: &Name, value: &Bytes, is_tombstone: bool) -> bool;
 

@@ -24,7 +24,7 @@ use crate::boundary::ScopeBoundary;
 use crate::error::Result;
 use crate::object::{Delta, ObjectId};
 use crate::register::Register;
-use crate::scope_link::{OwnWrites, ScopeLink};
+use crate::scope_link::{OwnWrites, Review, ScopeLink};
 use crate::sealed::{SealedValue, own_value, sealed_id};
 use crate::selection::Selection;
 use crate::service::{LinkedRealms, RealmState, SharedState};
@@ -189,7 +189,10 @@ impl<T: Transport> SharedState<T> {
         let inside = sides.scope.register(id);
         let outside = sides.mesh.register(id);
         let boundary = sides.boundary();
-        if inside.stamp() > outside.stamp() && boundary.may_leave(&id.name, inside.is_tombstone()) {
+        if inside.stamp() > outside.stamp()
+            && (boundary.may_leave(&id.name, inside.is_tombstone())
+                || inside.raw().is_some_and(|value| boundary.may_return(&id.name, value)))
+        {
             sides.mesh.replica.lock().export(self.inner.now(), id, inside);
         } else if outside.stamp() > inside.stamp()
             && !own_writes.is_blind(id)
@@ -207,12 +210,14 @@ impl<T: Transport> SharedState<T> {
         self.inner.to_save.notify_one();
     }
 
-    /// Examines all values again if certificates, the policy or the scope's members have changed.
+    /// Examines all values again if certificates, the policy or the scope's members have changed, and after the first contact with
+    /// the mesh, before which their authors may have been unknown.
     pub(crate) fn review_authors(&self) {
         let Some(sides) = self.sides() else { return };
         let generation = self.inner.gate.generation();
+        let has_had_answer = self.has_scope_values();
         let mut reviewed = sides.link.reviewed.lock();
-        if reviewed.is_some_and(|(reviewed, _)| reviewed == generation) {
+        if reviewed.is_some_and(|it| it.generation == generation && it.has_had_answer == has_had_answer) {
             return;
         }
         let boundary = sides.boundary();
@@ -222,7 +227,10 @@ impl<T: Transport> SharedState<T> {
             self.inner.gate.check_further(access).is_ok()
         };
         let allowed = boundary.patterns().iter().filter(is_allowed).count();
-        if reviewed.replace((generation, allowed)).is_some_and(|(_, before)| before < allowed) {
+        if reviewed
+            .replace(Review { generation, allowed, has_had_answer })
+            .is_some_and(|it| it.allowed < allowed)
+        {
             sides.mesh.replica.lock().resynchronize(self.inner.now());
         }
         self.discard_originals(sides);

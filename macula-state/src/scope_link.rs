@@ -14,8 +14,18 @@ pub(crate) struct ScopeLink {
     pub(crate) boundary: Arc<dyn ScopeBoundary>,
     /// Locked before any replica, and held while values cross.
     pub(crate) own_writes: Mutex<OwnWrites>,
-    /// The gate's generation at the last review, and the number of patterns that it allowed.
-    pub(crate) reviewed: Mutex<Option<(u64, usize)>>,
+    pub(crate) reviewed: Mutex<Option<Review>>,
+}
+
+/// The conditions under which all values were last examined.
+#[derive(Clone, Copy)]
+pub(crate) struct Review {
+    /// The gate's generation.
+    pub(crate) generation: u64,
+    /// Number of the scope's patterns that the gate allowed.
+    pub(crate) allowed: usize,
+    /// Whether the replicas had answered in this run.
+    pub(crate) has_had_answer: bool,
 }
 
 /// The latest write to each register, if it is blind or has a lifetime.

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use super::digest::PayloadDigest;
 use super::keys::STORED_PAYLOAD_BYTES_MAX;
 use super::last_value::{ValueVersion, open_record};
-use crate::message::HEADERS_BYTES_MAX;
+use crate::message::{HEADERS_BYTES_MAX, MESSAGE_ID};
 use crate::metrics::RefuseReason;
 use crate::retain::large::{digest_of, large_body, open_large};
 use crate::retain::last_value::Claim;
@@ -298,6 +298,13 @@ impl StoredValueReader {
     /// Returns the node that a value names as its publisher. Does not verify the value.
     pub fn publisher(&self, value: &Bytes) -> Option<NodeId> {
         self.signer(&decode(value.clone()).ok()?)
+    }
+
+    /// Returns the id of the message that has set a value. Does not verify the value.
+    pub fn message_id(&self, value: &Bytes) -> Option<Bytes> {
+        let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
+        let body: wire::Retained = decode(signed.body).ok()?;
+        body.headers.into_iter().find(|header| header.name == MESSAGE_ID).map(|header| header.value)
     }
 
     /// Returns the digest of a value's payload if that is stored separately. Does not verify the value.

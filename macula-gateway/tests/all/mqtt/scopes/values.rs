@@ -2,6 +2,7 @@
 
 use macula::mesh::Invite;
 
+use super::super::deferred_writes::copy_directory;
 use super::*;
 
 /// Closes the mesh if necessary, and returns a ticket for the scope `van`.
@@ -48,6 +49,35 @@ async fn every_gateway_holds_imported_and_shared_values_before_they_are_used() {
     stop(van, &lan).await;
     stop(spare, &lan).await;
     assert!(retained(&settled(world.spare_of_van(&lan)).await, "#").await == expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_server_gets_a_value_back_from_a_gateway_that_has_it_from_another() {
+    for is_certified in [false, true] {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let mut builders = [world.scoped(&lan, "van"), world.spare_of_van(&lan)].map(Some);
+        for builder in builders.iter_mut().filter(|_| is_certified) {
+            let ticket = ticket(&server, &lan).await;
+            *builder = builder.take().map(|it| it.ticket(&ticket));
+        }
+        let [van, spare] = builders.map(Option::unwrap);
+        let van = settled(van).await;
+        stop(settled(spare).await, &lan).await;
+        let [disk, backup] = ["server", "backup"].map(|name| world.directory.path().join(name));
+        copy_directory(&disk, &backup);
+        publish(&server, RETAIN, &["sites/van/z/a/set 1"]).await;
+        publish(&van, RETAIN, &["z/b/set local"]).await;
+        sleep(SECOND).await;
+        stop(server, &world.internet).await;
+        let spare = settled(world.spare_of_van(&lan)).await;
+        stop(van, &lan).await;
+
+        let server = settled(world.builder(&world.internet, "server").data_dir(backup).listen(SERVER)).await;
+        sleep(5 * MINUTE).await;
+        assert_eq!(retained(&spare, "#").await, ["z/a/set 1", "z/b/set local"]);
+        assert_eq!(retained(&server, "#").await, ["sites/van/z/a/set 1"], "certified: {is_certified}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

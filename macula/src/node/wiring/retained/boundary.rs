@@ -3,7 +3,7 @@
 //! | Topic | Leaves the scope | Enters it |
 //! |---|---|---|
 //! | Exported | Everything | Tombstones, and the values of the scope's own nodes. A will from a server, if the scope has no value |
-//! | Imported | Tombstones | Everything |
+//! | Imported | Tombstones, and the values that have entered | Everything |
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use bytes::Bytes;
 use macula_membership::{Member, Membership as _};
 use macula_platform::ScopeBoundary;
 use macula_platform::node::SharedState;
-use macula_proto::{Name, Realm, UnixMillis, decode, wire};
-use macula_pubsub::{MESSAGE_ID, StoredValueReader, StoredValueSigner};
+use macula_proto::{Name, Realm, UnixMillis};
+use macula_pubsub::{StoredValueReader, StoredValueSigner};
 
 use crate::gateway::is_site_will_id;
 use crate::node::core::{Core, PeerView};
@@ -66,17 +66,18 @@ impl ValueBoundary {
             return true;
         }
         // A new board has never met the one that it replaces.
-        let claims = |it: &Member| it.id() == id && member.is_claimed_by(it);
-        let has_claimed = || {
-            peer_view.membership.members().iter().any(claims)
-                || peer_view.membership.gone_members().iter().any(claims)
-        };
+        let has_claimed = || self.knows(|it| it.id() == id && member.is_claimed_by(it));
         let was_published_in_scope =
             member.has_fitting_certificate(&id) == Some(true) && (member.is_certified || has_claimed());
         if was_published_in_scope {
             member.file.add_known_member(&id);
         }
         was_published_in_scope
+    }
+
+    fn knows(&self, is_meant: impl Fn(&Member) -> bool) -> bool {
+        let membership = &self.peer_view.membership;
+        membership.members().iter().any(&is_meant) || membership.gone_members().iter().any(&is_meant)
     }
 }
 
@@ -107,6 +108,11 @@ impl ScopeBoundary for ValueBoundary {
         self.is_exported(topic) || is_tombstone && self.is_imported(topic)
     }
 
+    fn may_return(&self, topic: &Name, value: &Bytes) -> bool {
+        let Some(id) = self.reader.publisher(value).filter(|_| self.is_imported(topic)) else { return false };
+        !self.was_published_in_scope(value) && self.knows(|it| it.id() == id && ScopeTag::of(it).is_none())
+    }
+
     fn may_enter(&self, topic: &Name, value: &Bytes, is_tombstone: bool) -> bool {
         self.is_exported(topic) && (self.was_published_in_scope(value) || is_tombstone)
             || self.is_imported(topic)
@@ -114,7 +120,7 @@ impl ScopeBoundary for ValueBoundary {
 
     /// A will that a server has published has replaced the value which a new board would have inherited.
     fn may_fill(&self, topic: &Name, value: &Bytes) -> bool {
-        if !self.is_exported(topic) || !message_id(value).is_some_and(|id| is_site_will_id(&id)) {
+        if !self.is_exported(topic) || !self.reader.message_id(value).is_some_and(|id| is_site_will_id(&id)) {
             return false;
         }
         let publisher = self.reader.publisher(value);
@@ -148,10 +154,4 @@ impl ScopeBoundary for ValueBoundary {
     fn reissue(&self, topic: &Name, value: &Bytes, at: UnixMillis, shift_ms: i64) -> Option<Bytes> {
         self.signer.reissue(self.realm(), topic, value, at, shift_ms)
     }
-}
-
-fn message_id(value: &Bytes) -> Option<Bytes> {
-    let signed = decode::<wire::KeptValue>(value.clone()).ok()?.value?;
-    let body: wire::Retained = decode(signed.body).ok()?;
-    body.headers.into_iter().find(|header| header.name == MESSAGE_ID).map(|header| header.value)
 }
