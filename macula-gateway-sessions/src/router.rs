@@ -3,7 +3,6 @@
 //! ```text
 //!   feed: all patterns of all clients ──► audience of the topic ──► queue of each session
 //!   cursors.rs: the live or the durable copy of a message ──► persistent sessions
-//!   resent.rs: the first copies of messages that devices have resent after a crash
 //!   groups.rs: one mesh subscription per shared subscription ──► one member
 //!   unreadable.rs: messages that no member here may read ──► the members on other nodes
 //!   retained.rs: retained values for new subscriptions
@@ -17,7 +16,6 @@ mod cursors;
 mod groups;
 mod known_values;
 mod refresh;
-mod resent;
 mod retained;
 mod similar;
 mod subscriber;
@@ -60,6 +58,7 @@ use self::retained::LookUps;
 use self::similar::SimilarPatterns;
 use crate::delivery::{SessionId, Subscription};
 use crate::legacy::TopicSeries;
+use crate::protocol::{ResendableMessages, RoutedSlots};
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
@@ -118,6 +117,7 @@ pub(crate) struct Router {
     pub(crate) declined: AtomicU64,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
+    pub(crate) resendable: Mutex<ResendableMessages>,
     legacy_series: Mutex<TopicSeries>,
     /// Whether a gateway of an older release is in the mesh.
     pub(crate) has_older: Arc<AtomicBool>,
@@ -137,7 +137,7 @@ pub(crate) enum Interest {
 
 impl Router {
     /// Creates a router and spawns its task. Must be called on the gateway's runtime.
-    pub(crate) fn new(node: Node) -> Arc<Self> {
+    pub(crate) fn new(node: Node, routed: RoutedSlots) -> Arc<Self> {
         let feed = node.feed(&FEED);
         let router = Arc::new(Self {
             feed: feed.handle().partial(),
@@ -155,6 +155,7 @@ impl Router {
             has_live_only: AtomicBool::new(false),
             declined: AtomicU64::new(0),
             cursors: Mutex::default(),
+            resendable: Mutex::new(ResendableMessages::restore(routed)),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),
             namespace: Namespace::of(&node),
@@ -218,13 +219,15 @@ impl Router {
                     self.declined.fetch_add(1, Relaxed);
                     message.clone().decline();
                     self.record(message, Subscribers::Live);
-                    return queue(message, None, audience.iter().filter(|recipient| !recipient.is_durable()));
+                    queue(message, None, audience.iter().filter(|recipient| !recipient.is_durable()));
+                    return;
                 }
                 self.has_live_only.store(true, Relaxed);
             }
             let position = position.filter(|_| !self.has_older.load(Relaxed));
             self.record(message, Subscribers::All);
-            return queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
+            queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
+            return;
         };
         let mut cursors = self.cursors.lock();
         let is_next = cursors.is_next(&message.publisher, position)
@@ -236,18 +239,25 @@ impl Router {
             let copy =
                 if message.publisher == me { DurableCopy::Queued(position.sequence) } else { position.copy };
             cursors.advance(message.publisher, OutboxPosition { copy, ..position });
-            if message.publisher != me {
-                cursors.early.record(message, position);
-            }
         } else if message.publisher == me && audience.iter().any(Recipient::is_durable) {
             cursors.own_ignored = Some(position);
         }
         self.record(message, if is_next { Subscribers::All } else { Subscribers::Live });
-        queue(
-            message,
-            Some(self.position(message, position, is_next)),
-            audience.iter().filter(|recipient| is_next || !recipient.is_durable()),
-        );
+        let recipients = audience.iter().filter(|recipient| is_next || !recipient.is_durable());
+        let routed = queue(message, Some(self.position(message, position, is_next)), recipients);
+        self.record_resendable(message, routed.filter(|_| is_next));
+    }
+
+    /// Records a message that persistent sessions have got from its publisher, in case a replica has another copy.
+    fn record_resendable(&self, message: &Message, routed: Option<Arc<Routed>>) {
+        let Some(routed) = routed else { return };
+        let mut resendable = self.resendable.lock();
+        if message.publisher != self.node.node_id() {
+            resendable.record_early(&routed);
+        }
+        if message.id().is_some() {
+            resendable.record_identified(&routed);
+        }
     }
 
     /// Returns whether a message is its publisher's first for this board, which may have to follow those for a replaced one.
@@ -327,13 +337,11 @@ impl Router {
             if arrival != Arrival::Repeated || audience.iter().any(|it| is_recipient(&it)) {
                 if message.publisher != self.node.node_id() {
                     self.known_values.lock().backlog_arrived();
-                    if !is_adopted {
-                        cursors.early.record(message, position);
-                    }
                 }
                 self.record(message, Subscribers::Durable);
                 let position = self.position(message, position, arrival == Arrival::Direct);
-                queue(message, Some(position), audience.iter().filter(is_recipient));
+                let routed = queue(message, Some(position), audience.iter().filter(is_recipient));
+                self.record_resendable(message, routed.filter(|_| !is_adopted));
             }
             return;
         }
@@ -356,12 +364,6 @@ impl Router {
             }
             sleep(CATCH_UP_TIME).await;
         }
-    }
-
-    /// Returns the positions of the [resent] copies that this gateway has routed in place of `message`.
-    pub(crate) fn resent_as(&self, message: &Routed) -> Vec<Position> {
-        let runs = self.node.operator().proxy().received_runs(&message.origin.publisher);
-        self.cursors.lock().early.repetitions(message, &runs)
     }
 
     /// Resets the publisher cursors, since positions restart when the durable subscription is recreated.
@@ -521,11 +523,14 @@ impl Router {
     }
 }
 
-fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Iterator<Item = &'a Recipient>) {
+/// Queues a message, and returns the form that the recipients share, if there are any.
+fn queue<'a>(
+    message: &Message,
+    position: Option<Position>,
+    recipients: impl Iterator<Item = &'a Recipient>,
+) -> Option<Arc<Routed>> {
     let mut recipients = recipients.peekable();
-    if recipients.peek().is_none() {
-        return;
-    }
+    recipients.peek()?;
     let (routed, qos) = Routed::received(message);
     let routed = Arc::new(match position {
         Some(position) => routed.at(position),
@@ -534,6 +539,7 @@ fn queue<'a>(message: &Message, position: Option<Position>, recipients: impl Ite
     for recipient in recipients {
         recipient.session.push(recipient, recipient.incoming(&routed, qos, message), message);
     }
+    Some(routed)
 }
 
 /// Returns a congested session, if any. The message stays in the durable subscription until that session has room.

@@ -26,13 +26,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::delivery::{Delivery, Place, SessionId};
-use crate::protocol::{DONE_MAX, Done};
+use crate::protocol::{DONE_MAX, Done, RoutedSlots};
 use writer::{Queued, Shared, Urgency};
 
 pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, write_queued};
 pub(crate) use record::{SavedSession, SavedSubscription, SavedWill};
 pub(crate) use spill::{SpillEntry, SpillOffset, SpillPage, StoredSession};
-pub(crate) use tables::LoadedSession;
+pub(crate) use tables::{Loaded, LoadedSession};
 pub(crate) use writer::Repeatable;
 
 /// Name of the file in the data directory.
@@ -70,10 +70,10 @@ pub(crate) struct SessionWriter {
 impl Store {
     /// Opens the store in `data_dir` and loads its sessions. Logs an error and returns `None` if an existing
     /// file is unusable. Blocks on disk I/O.
-    pub(crate) fn open(data_dir: &Path) -> Option<(Self, Vec<LoadedSession>)> {
+    pub(crate) fn open(data_dir: &Path) -> Option<(Self, Loaded)> {
         let path = data_dir.join(FILE);
         match writer::open(&path) {
-            Ok((shared, sessions)) => Some((Self(shared), sessions)),
+            Ok((shared, loaded)) => Some((Self(shared), loaded)),
             Err(cause) => {
                 tracing::error!(
                     file = %path.display(), %cause,
@@ -145,6 +145,13 @@ impl Store {
             self.0.change(|pending| pending.is_progress_due = true);
         }
         has_progress
+    }
+
+    /// Stores records of routed messages. This causes no write, since they matter only beside the completed positions.
+    pub(crate) fn routed(&self, slots: RoutedSlots) {
+        if !slots.is_empty() {
+            self.0.change_with(Urgency::None, |pending| pending.routed.extend(slots));
+        }
     }
 
     /// Waits until a crash can no longer repeat the messages that clients have acknowledged so far.

@@ -8,8 +8,6 @@ use std::collections::HashMap;
 use macula::NodeId;
 use macula::pubsub::durable::{DurableCopy, OutboxPosition};
 
-use super::resent::EarlyMessages;
-
 /// Maximum number of publishers. Exceeding it resets all cursors, after which the sessions detect duplicates.
 const PUBLISHERS_MAX: usize = 65_536;
 
@@ -30,7 +28,6 @@ pub(super) struct Cursors {
     last: HashMap<NodeId, OutboxPosition>,
     /// The latest of this node's own messages whose live copy was ignored.
     pub(super) own_ignored: Option<OutboxPosition>,
-    pub(super) early: EarlyMessages,
 }
 
 impl Cursors {

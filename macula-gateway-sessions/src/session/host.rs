@@ -32,7 +32,7 @@ use super::types::SessionInfo;
 use crate::delivery::{SessionId, SessionName};
 use crate::protocol::Ownership;
 use crate::router::Router;
-use crate::store::{LoadedSession, SessionWriter, Store};
+use crate::store::{Loaded, LoadedSession, SessionWriter, Store};
 
 /// How long a publisher waits for the disk write after a local session fails to acknowledge its message.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,9 +68,9 @@ impl Host {
     pub(super) fn open(node: &Node, quotas: Arc<Quotas>) -> (Arc<Self>, Vec<LoadedSession>) {
         let earlier = node.operator().data_dir().filter(|data_dir| Store::is_in(data_dir));
         let (store, loaded) = earlier.and_then(Store::open).unzip();
-        let loaded = loaded.unwrap_or_default();
-        let last_restored_id = loaded.iter().map(|loaded| loaded.session).max().unwrap_or(0);
-        let router = Router::new(node.clone());
+        let Loaded { sessions, routed } = loaded.unwrap_or_default();
+        let last_restored_id = sessions.iter().map(|loaded| loaded.session).max().unwrap_or(0);
+        let router = Router::new(node.clone(), routed);
         let host = Self {
             node: node.clone(),
             store: LazyStore::new(node.clone(), earlier.map(|_| store)),
@@ -88,7 +88,7 @@ impl Host {
             dropped: AtomicU64::new(0),
             runtime: Handle::current(),
         };
-        (Arc::new(host), loaded)
+        (Arc::new(host), sessions)
     }
 
     /// Unregisters and returns the named session, if `is_meant` selects it.

@@ -214,7 +214,7 @@ async fn an_ended_session_leaves_no_subscription_on_disk() {
     }
     assert_eq!(gateway.sessions.end("anna", Some("a")), 1);
     gateway.stop().await;
-    let (_store, loaded) = Store::open(dir.path()).unwrap();
+    let loaded = Store::open(dir.path()).unwrap().1.sessions;
     let wanted = loaded.iter().flat_map(|loaded| loaded.record.subscriptions());
     assert_eq!(wanted.map(|wanted| wanted.pattern.to_string()).collect::<Vec<_>>(), ["b"]);
 }

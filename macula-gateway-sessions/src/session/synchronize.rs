@@ -17,7 +17,7 @@ use super::replication::{Part, Snapshot};
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::SessionName;
-use crate::protocol::{Convergence, Decision, NextRound, ReplicaFacts, RoundOutcome};
+use crate::protocol::{Convergence, Decision, NextRound, ReplicaFacts, RoundOutcome, later_runs};
 
 /// Delay before asking an owner again that has not answered, or is not ready.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -251,11 +251,20 @@ impl SessionState {
         }
         let known = owner.known_spans(&self.queue);
         let duties = Duties::of(self.replica.as_deref(), &self.subscriptions);
+        let node = self.replication.node().clone();
         let removed = self.remove_queued(|backlog, delivery| {
             let message = &delivery.message;
+            // A publisher that has crashed may have forgotten the message before sending it to the owner.
+            let is_run_overtaken = || {
+                let runs = node.operator().proxy().received_runs(&message.origin.publisher);
+                let mut starts = later_runs(message, &runs).into_iter().flat_map(|(_, starts)| starts);
+                starts.any(|start| backlog.is_overtaken(&message.with_position(start), &known))
+            };
             !duties.must_forward(delivery)
                 && !backlog.is_in(message, &known)
-                && (duties.provenance(delivery).is_none() || backlog.is_overtaken(message, &known))
+                && (duties.provenance(delivery).is_none()
+                    || backlog.is_overtaken(message, &known)
+                    || is_run_overtaken())
         });
         if !removed.is_empty() {
             self.queue.remember().forget_inventory();

@@ -362,11 +362,12 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Completes the messages whose resent copies the client has received. They would arrive behind later messages.
+    /// Completes the messages of which the client has received another copy. They would arrive behind later messages.
     fn complete_resent(&self, fetched: &[SavedDelivery]) -> Option<()> {
         for message in fetched.iter().map(|saved| &saved.delivery.message) {
-            // The router locks sessions, so this one must not be locked yet.
-            for position in self.sessions.router().resent_as(message) {
+            let runs = self.sessions.node().operator().proxy().received_runs(&message.origin.publisher);
+            let copies = self.sessions.router().resendable.lock().copies_of(message, &runs);
+            for position in copies {
                 let mut state = self.state()?;
                 let backlog = state.queue.remember();
                 if backlog.lacks(message) && backlog.is_completed(&message.with_position(position)) {

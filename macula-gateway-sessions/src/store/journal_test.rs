@@ -42,7 +42,7 @@ fn crash(directory: &TempDir) -> TempDir {
 }
 
 fn packets(directory: &TempDir) -> Vec<u16> {
-    open_tables(&directory.path().join(DATABASE)).unwrap().sessions.remove(0).seen
+    open_tables(&directory.path().join(DATABASE)).unwrap().loaded.sessions.remove(0).seen
 }
 
 fn format(directory: &TempDir) -> u64 {
@@ -76,7 +76,7 @@ fn the_journal_continues_after_a_compaction_and_ends_sessions() {
     let mut batch = Pending::default();
     batch.end(SessionId(1));
     writer.write(&batch).unwrap();
-    assert!(open_tables(&crash(&directory).path().join(DATABASE)).unwrap().sessions.is_empty());
+    assert!(open_tables(&crash(&directory).path().join(DATABASE)).unwrap().loaded.sessions.is_empty());
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
 //!   completed       session, source         ──▶ first and last position of each span
+//!   routed          ring slot               ──▶ count, fingerprint, source, position; the table may be missing
 //!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
 //! ```
 //!
@@ -33,14 +34,14 @@ use macula_storage as storage;
 use macula_storage::journal::{Journal, JournalId, Replay};
 use redb::{
     Database, Durability, Error, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
-    TableDefinition, WriteTransaction,
+    TableDefinition, TableError, WriteTransaction,
 };
 
 use super::codec::{SavedDelivery, read_message, read_queued};
 use super::record::{SavedSession, SavedSubscription};
 use super::rows::{RecordingTable, RowChange, Rows};
 use super::spill::{self, SPILL, SpillOffset};
-use crate::protocol::{Completed, Done};
+use crate::protocol::{Completed, Done, RoutedRecord, RoutedSlots};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -51,6 +52,7 @@ pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinitio
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
 pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
     TableDefinition::new("completed");
+pub(super) const ROUTED: TableDefinition<'static, u16, [u64; 4]> = TableDefinition::new("routed");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 const JOURNAL: TableDefinition<'static, (), u64> = TableDefinition::new("journal");
 
@@ -66,9 +68,16 @@ const JOURNALLED_FORMAT: u64 = 3;
 /// An open database and its content.
 pub(super) struct Opened {
     pub(super) database: Database,
-    pub(super) sessions: Vec<LoadedSession>,
+    pub(super) loaded: Loaded,
     pub(super) counts: RefCounts,
     pub(super) names_journal: bool,
+}
+
+/// The content that a gateway restores at its start.
+#[derive(Default)]
+pub(crate) struct Loaded {
+    pub sessions: Vec<LoadedSession>,
+    pub routed: RoutedSlots,
 }
 
 /// A session loaded from disk.
@@ -135,7 +144,8 @@ pub(super) fn open(path: &Path) -> Result<Opened, OpenError> {
         if count_rows(&transaction)? < rows {
             transaction.commit().map_err(Error::from)?;
         }
-        Ok(Opened { database, sessions, counts, names_journal })
+        let loaded = Loaded { sessions, routed: read_routed(&database)? };
+        Ok(Opened { database, loaded, counts, names_journal })
     };
     let try_open = || {
         let is_new =
@@ -208,6 +218,7 @@ fn replay(database: &Database, path: &Path) -> Result<(), Error> {
     rows.replay(SEEN, &changes)?;
     rows.replay(DONE, &changes)?;
     rows.replay(COMPLETED, &changes)?;
+    rows.replay(ROUTED, &changes)?;
     rows.replay(SPILL, &changes)?;
     Ok(transaction.commit()?)
 }
@@ -290,6 +301,19 @@ fn delete_orphans(transaction: &WriteTransaction, sessions: &[LoadedSession]) ->
     transaction.open_table(DONE)?.retain(|(session, _), _| exists(session))?;
     transaction.open_table(COMPLETED)?.retain(|(session, _), _| exists(session))?;
     Ok(())
+}
+
+fn read_routed(database: &Database) -> Result<RoutedSlots, Error> {
+    let table = match database.begin_read()?.open_table(ROUTED) {
+        Err(TableError::TableDoesNotExist(_)) => return Ok(RoutedSlots::new()),
+        table => table?,
+    };
+    let record =
+        |[count, fingerprint, source, number]: [u64; 4]| RoutedRecord { count, fingerprint, source, number };
+    Ok(table
+        .iter()?
+        .map(|row| row.map(|(slot, it)| (slot.value(), record(it.value()))))
+        .collect::<Result<_, _>>()?)
 }
 
 fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {

@@ -15,7 +15,7 @@ fn patterns(path: &Path) -> Vec<Vec<String>> {
             .map(|subscription| format!("{} {:?}", subscription.pattern, subscription.group))
             .collect()
     };
-    open(path).unwrap().sessions.into_iter().map(of).collect()
+    open(path).unwrap().loaded.sessions.into_iter().map(of).collect()
 }
 
 fn put_session(path: &Path, format: u64, record: &str) {

@@ -24,11 +24,11 @@ use super::record::SavedSubscription;
 use super::rows::{RecordingTable, Rows};
 use super::spill::{RequestedPage, SpillChanges, SpillOffset, StoredSession};
 use super::tables::{
-    COMPLETED, DONE, LoadedSession, MESSAGES, OpenError, Opened, QUEUES, RefCounts, SEEN, SESSIONS,
+    COMPLETED, DONE, Loaded, MESSAGES, OpenError, Opened, QUEUES, ROUTED, RefCounts, SEEN, SESSIONS,
     SUBSCRIPTIONS, guard_access, open as open_tables, put_subscription,
 };
 use crate::delivery::{Delivery, Place, SessionId};
-use crate::protocol::Done;
+use crate::protocol::{Done, RoutedRecord, RoutedSlots};
 
 #[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
@@ -141,6 +141,8 @@ pub(super) struct Pending {
     pub(super) done: BTreeMap<(SessionId, u16), Done>,
     /// Ranges of completed positions, by session and source. They are written along with other changes.
     pub(super) completed: BTreeMap<(SessionId, u64), Vec<(u64, u64)>>,
+    /// Records of routed messages, which are written along with other changes too.
+    pub(super) routed: RoutedSlots,
     /// Whether to write `completed` even if nothing else has changed.
     pub(super) is_progress_due: bool,
     /// Messages that are acknowledged to their publishers when they are dropped.
@@ -188,21 +190,21 @@ enum Next {
 }
 
 /// Opens the file and starts the writer thread. If the file cannot be created, the thread keeps trying.
-pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Vec<LoadedSession>), OpenError> {
+pub(super) fn open(path: &Path) -> Result<(Arc<Shared>, Loaded), OpenError> {
     let mut writer = Writer::new(path);
-    let sessions = match writer.with_spare(|writer| open_tables(&writer.path)) {
-        Ok(Opened { database, sessions, counts, names_journal }) => {
+    let loaded = match writer.with_spare(|writer| open_tables(&writer.path)) {
+        Ok(Opened { database, loaded, counts, names_journal }) => {
             writer.journal.reset(names_journal);
             writer.last_message = counts.keys().copied().max().unwrap_or(0);
             writer.counts = counts;
             writer.database = Some(database);
-            sessions
+            loaded
         }
         // Sessions that could not be loaded must not be overwritten.
         Err(cause) if !matches!(path.try_exists(), Ok(false)) => return Err(cause),
-        Err(_) => Vec::new(),
+        Err(_) => Loaded::default(),
     };
-    Ok((Shared::start(writer)?, sessions))
+    Ok((Shared::start(writer)?, loaded))
 }
 
 impl Shared {
@@ -547,6 +549,9 @@ impl Pending {
         for (key, ranges) in earlier.completed {
             self.completed.entry(key).or_insert(ranges);
         }
+        for (slot, record) in earlier.routed {
+            self.routed.entry(slot).or_insert(record);
+        }
         self.is_progress_due |= earlier.is_progress_due;
         self.urgency = Urgency::Prompt;
         let ended: Vec<SessionId> =
@@ -632,6 +637,9 @@ impl Writer {
             Self::write_subscriptions(&rows, batch)?;
             writer.write_sessions(&rows, batch)?;
             writer.write_queues(&rows, batch)?;
+            for (slot, RoutedRecord { count, fingerprint, source, number }) in &batch.routed {
+                rows.open(ROUTED)?.insert(*slot, [*count, *fingerprint, *source, *number])?;
+            }
             let mut pages = Vec::new();
             for (session, changes) in &batch.spills {
                 pages.extend(changes.apply(&rows, *session)?);

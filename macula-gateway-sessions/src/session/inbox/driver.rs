@@ -379,6 +379,9 @@ impl Inbox {
                     next = subscription.recv().now_or_never();
                 }
             }
+            if let Some(store) = self.host.store() {
+                store.routed(self.host.router().resendable.lock().take_unsaved());
+            }
             batch.lookups = self.lookups.lookups_so_far();
             batch.routed_at = self.host.store().filter(|_| batch.lookups.is_empty()).map(Store::now);
             let _ = routed.send(batch).await;

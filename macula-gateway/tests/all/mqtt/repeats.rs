@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use macula::{Node, Publish};
+use macula_transport::memory::Faults;
 use tokio::time::{sleep, timeout};
 
 use super::deferred_writes::copy_directory;
-use super::outages::{MINUTE, SECOND, Sites, clean, expect, persistent, publish, subscriber};
+use super::outages::{MINUTE, SECOND, Sites, clean, expect, expect_nothing, persistent, publish, subscriber};
 use super::probe::{Probe, block, text};
 
 const MOMENT: Duration = Duration::from_millis(100);
@@ -120,24 +121,13 @@ async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_a
         let [gateway, _replica] = sites.start().await;
         let sensor = sites.mesh.node(sites.builder(2)).await;
         let lamp = subscriber(&gateway, persistent("lamp")).await;
-        let send = async |sensor: &Node, numbers: Range<u32>| {
-            for number in numbers {
-                let message = Publish::new(&format!("n.{number}"), "").unwrap();
-                sensor.publish_acknowledged(message, 10 * SECOND).await.unwrap();
-            }
-        };
         sleep(MINUTE).await;
         sites.mesh.crash(gateway).await;
         drop(lamp);
         sleep(MINUTE).await;
-        send(&sensor, 0..2).await;
-        copy_directory(&sites.data_dir(2), &sites.data_dir(3));
-        send(&sensor, 2..3).await;
-        sites.mesh.network().crash(sensor.node_id());
-        sensor.shutdown().await;
-        let sensor = sites.mesh.node(sites.builder(3)).await;
-        sensor.arrived().await;
-        send(&sensor, resent.clone()).await;
+        send(&sensor, 0..2, false).await;
+        let sensor = send_and_forget(&sites, sensor, false).await;
+        send(&sensor, resent.clone(), false).await;
 
         let gateway = sites.restart_first().await;
         let mut lamp = persistent("lamp").to(&gateway).await;
@@ -147,4 +137,98 @@ async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_a
         let further = timeout(MINUTE, lamp.bytes()).await;
         assert!(further.is_err(), "{further:?}");
     }
+}
+
+/// Publishes on the topics `n/NUMBER`, with the number as the message's id if `has_id`.
+async fn send(sensor: &Node, numbers: Range<u32>, has_id: bool) {
+    for number in numbers {
+        let message = Publish::new(&format!("n.{number}"), "").unwrap();
+        let message = if has_id { message.id(&number.to_string()) } else { message };
+        sensor.publish_acknowledged(message, 10 * SECOND).await.unwrap();
+    }
+}
+
+/// Publishes message 2, and restarts the sensor from a disk that lacks it.
+async fn send_and_forget(sites: &Sites, sensor: Node, has_id: bool) -> Node {
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    send(&sensor, 2..3, has_id).await;
+    restart_from_copy(sites, sensor).await
+}
+
+async fn restart_from_copy(sites: &Sites, sensor: Node) -> Node {
+    sites.mesh.network().crash(sensor.node_id());
+    sensor.shutdown().await;
+    let sensor = sites.mesh.node(sites.builder(3)).await;
+    sensor.arrived().await;
+    sensor
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_owner_still_refuses_the_first_copy_of_a_resent_message() {
+    for has_id in [false, true] {
+        let sites = Sites::new(10_000);
+        let [gateway, replica] = sites.start().await;
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        drop(subscriber(&gateway, persistent("lamp")).await);
+        sleep(MINUTE).await;
+        sites.mesh.crash(gateway).await;
+        sleep(MINUTE).await;
+        send(&sensor, 0..2, has_id).await;
+        let sensor = send_and_forget(&sites, sensor, has_id).await;
+        sites.mesh.crash(replica).await;
+        send(&sensor, 2..5, has_id).await;
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        expect(&mut lamp, 0..5).await;
+        sleep(MINUTE).await;
+
+        sites.mesh.crash(gateway).await;
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        let _replica = sites.mesh.gateway(sites.builder(1)).await;
+        expect_nothing(&mut lamp).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_owner_refuses_the_second_copy_of_a_message_with_an_id() {
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    sleep(MINUTE).await;
+    sites.mesh.crash(replica).await;
+    sleep(MINUTE).await;
+    let (sensor, ()) = tokio::join!(send_and_forget(&sites, sensor, true), expect(&mut lamp, 2..3));
+    sleep(MINUTE).await;
+
+    sites.mesh.crash(gateway).await;
+    let _replica = sites.mesh.gateway(sites.builder(1)).await;
+    send(&sensor, 2..4, true).await;
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    expect(&mut lamp, 3..4).await;
+    expect_nothing(&mut lamp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_deletes_a_forgotten_message_that_its_connected_owner_has_missed() {
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 0..2, false), expect(&mut lamp, 0..2));
+    sleep(MINUTE).await;
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    let (from, to) = (sensor.node_id(), gateway.node().node_id());
+    sites.mesh.network().set_faults_between(from, to, Faults { latency: SECOND, ..Faults::default() });
+    assert!(timeout(MOMENT, send(&sensor, 2..3, false)).await.is_err());
+    sites.mesh.network().clear_faults_between(from, to);
+    let sensor = restart_from_copy(&sites, sensor).await;
+    tokio::join!(send(&sensor, 2..5, false), expect(&mut lamp, 2..5));
+    expect_nothing(&mut lamp).await;
+
+    sites.mesh.crash(gateway).await;
+    expect_nothing(&mut persistent("lamp").to(&replica).await).await;
 }

@@ -1,0 +1,123 @@
+//! Recognises the other copy of a message that a device has resent after a crash of its node.
+//!
+//! A node sends a message before it has synced its outbox, so after a crash the two copies have different positions. If a
+//! replica has one and the owner the other, the replica passes its copy on late, behind the messages that have followed.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+
+use macula::NodeId;
+use macula::pubsub::durable::{DurableCopy, OutboxPosition};
+use macula_gateway_clients::hash::hash;
+use macula_gateway_clients::message::{Position, Routed};
+
+/// Number of positions at the start of a run among which a resent message is expected.
+const EARLY_POSITIONS: u64 = 128;
+
+/// The ring of such early messages, which are recognised by their content.
+const EARLY_SLOTS: Range<u16> = 0..8_192;
+
+/// The ring of messages with an id, which are recognised by their key.
+const ID_SLOTS: Range<u16> = EARLY_SLOTS.end..EARLY_SLOTS.end + 1_024;
+
+/// The records of routed messages, by ring slot.
+pub(crate) type RoutedSlots = BTreeMap<u16, RoutedRecord>;
+
+/// The record of a message that was routed to persistent sessions.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RoutedRecord {
+    /// Number of earlier records in the same ring.
+    pub count: u64,
+    /// The message's key, or the hash of its content. It is stored, so neither function may change.
+    pub fingerprint: u64,
+    pub source: u64,
+    pub number: u64,
+}
+
+/// The routed messages of which another gateway may have a second copy.
+#[derive(Debug, Default)]
+pub(crate) struct ResendableMessages {
+    /// The source and the number of the first routed message of each publisher's latest run.
+    first: HashMap<NodeId, (u64, u64)>,
+    slots: RoutedSlots,
+    /// The next count of each ring, by its first slot.
+    counts: BTreeMap<u16, u64>,
+    unsaved: BTreeSet<u16>,
+}
+
+impl ResendableMessages {
+    pub(crate) fn restore(slots: RoutedSlots) -> Self {
+        let next = |ring| slots.range(ring).map(|(_, it)| it.count.saturating_add(1)).max().unwrap_or(0);
+        let counts = [EARLY_SLOTS, ID_SLOTS].map(|ring| (ring.start, next(ring))).into();
+        Self { slots, counts, ..Self::default() }
+    }
+
+    /// Records a message of another node if it is one of the first of its run.
+    pub(crate) fn record_early(&mut self, message: &Routed) {
+        let Some(position) = message.outbox_position() else { return };
+        if self.first.len() >= EARLY_SLOTS.len() {
+            self.first.clear();
+        }
+        let first = self.first.entry(message.origin.publisher).or_default();
+        if first.0 != position.source {
+            *first = (position.source, position.number);
+        }
+        if position.number.saturating_sub(first.1) < EARLY_POSITIONS {
+            self.insert(EARLY_SLOTS, content_hash(message), position);
+        }
+    }
+
+    /// Records a message whose key derives from its id.
+    pub(crate) fn record_identified(&mut self, message: &Routed) {
+        if let Some(position) = message.outbox_position() {
+            self.insert(ID_SLOTS, message.key(), position);
+        }
+    }
+
+    /// Returns the records that are new since the last call.
+    pub(crate) fn take_unsaved(&mut self) -> RoutedSlots {
+        std::mem::take(&mut self.unsaved).into_iter().map(|slot| (slot, self.slots[&slot])).collect()
+    }
+
+    /// Returns the positions at which other copies of `message` were routed. Equal content counts only if the message's run
+    /// has ended without sending it here. See [`later_runs`] for `runs`.
+    pub(crate) fn copies_of(&self, message: &Routed, runs: &[(u64, u64)]) -> Vec<Position> {
+        let Some(own) = message.outbox_position() else { return Vec::new() };
+        let matching = |ring, fingerprint| {
+            self.slots.range(ring).map(|(_, it)| it).filter(move |it| it.fingerprint == fingerprint)
+        };
+        let mut copies: Vec<_> = matching(ID_SLOTS, message.key()).collect();
+        if let Some((last, later)) = later_runs(message, runs)
+            && last < own.number
+            && !later.is_empty()
+        {
+            let early = matching(EARLY_SLOTS, content_hash(message));
+            copies.extend(early.filter(|it| later.iter().any(|start| start.source == it.source)));
+        }
+        copies.iter().map(|it| Position { source: it.source, number: it.number, ..own.clone() }).collect()
+    }
+
+    fn insert(&mut self, ring: Range<u16>, fingerprint: u64, &Position { source, number, .. }: &Position) {
+        let count = self.counts.entry(ring.start).or_default();
+        let slot = ring.start + (*count % ring.len() as u64) as u16;
+        self.slots.insert(slot, RoutedRecord { count: *count, fingerprint, source, number });
+        self.unsaved.insert(slot);
+        *count = count.wrapping_add(1);
+    }
+}
+
+/// Returns the last number that was received from a message's run, and the start of each later run in the message's series.
+/// `runs` has the runs that this gateway has received from the publisher, oldest first, each with its last number.
+pub(crate) fn later_runs(message: &Routed, runs: &[(u64, u64)]) -> Option<(u64, Vec<Position>)> {
+    let own = message.outbox_position()?;
+    let mut starts = runs.iter().map(|&(run, last)| {
+        let start = OutboxPosition { run, sequence: 0, copy: DurableCopy::None };
+        (last, Position::new(&message.origin.publisher, start, own.series.clone()))
+    });
+    let (last, _) = starts.find(|(_, start)| start.source == own.source)?;
+    Some((last, starts.map(|(_, start)| start).collect()))
+}
+
+fn content_hash(message: &Routed) -> u64 {
+    hash(&[message.topic.as_str().as_bytes(), &[0], &message.payload.bytes])
+}
