@@ -155,7 +155,7 @@ impl Router {
             has_live_only: AtomicBool::new(false),
             declined: AtomicU64::new(0),
             cursors: Mutex::default(),
-            resendable: Mutex::new(ResendableMessages::restore(routed)),
+            resendable: Mutex::new(ResendableMessages::restore(node.node_id(), routed)),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),
             namespace: Namespace::of(&node),
@@ -250,13 +250,8 @@ impl Router {
 
     /// Records a message that persistent sessions have got from its publisher, in case a replica has another copy.
     fn record_resendable(&self, message: &Message, routed: Option<Arc<Routed>>) {
-        let Some(routed) = routed else { return };
-        let mut resendable = self.resendable.lock();
-        if message.publisher != self.node.node_id() {
-            resendable.record_early(&routed);
-        }
-        if message.id().is_some() {
-            resendable.record_identified(&routed);
+        if let Some(routed) = routed {
+            self.resendable.lock().record(&routed, message.id().is_some());
         }
     }
 

@@ -35,8 +35,9 @@ pub(crate) struct RoutedRecord {
 }
 
 /// The routed messages of which another gateway may have a second copy.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ResendableMessages {
+    me: NodeId,
     /// The source and the number of the first routed message of each publisher's latest run.
     first: HashMap<NodeId, (u64, u64)>,
     slots: RoutedSlots,
@@ -46,15 +47,18 @@ pub(crate) struct ResendableMessages {
 }
 
 impl ResendableMessages {
-    pub(crate) fn restore(slots: RoutedSlots) -> Self {
+    pub(crate) fn restore(me: NodeId, slots: RoutedSlots) -> Self {
         let next = |ring| slots.range(ring).map(|(_, it)| it.count.saturating_add(1)).max().unwrap_or(0);
         let counts = [EARLY_SLOTS, ID_SLOTS].map(|ring| (ring.start, next(ring))).into();
-        Self { slots, counts, ..Self::default() }
+        Self { me, first: HashMap::new(), slots, counts, unsaved: BTreeSet::new() }
     }
 
-    /// Records a message of another node if it is one of the first of its run.
-    pub(crate) fn record_early(&mut self, message: &Routed) {
+    /// Records a message if it is one of the first of its run, or if its key derives from an id.
+    pub(crate) fn record(&mut self, message: &Routed, has_id: bool) {
         let Some(position) = message.outbox_position() else { return };
+        if has_id {
+            self.insert(ID_SLOTS, message.key(), position);
+        }
         if self.first.len() >= EARLY_SLOTS.len() {
             self.first.clear();
         }
@@ -67,34 +71,39 @@ impl ResendableMessages {
         }
     }
 
-    /// Records a message whose key derives from its id.
-    pub(crate) fn record_identified(&mut self, message: &Routed) {
-        if let Some(position) = message.outbox_position() {
-            self.insert(ID_SLOTS, message.key(), position);
-        }
-    }
-
     /// Returns the records that are new since the last call.
     pub(crate) fn take_unsaved(&mut self) -> RoutedSlots {
         std::mem::take(&mut self.unsaved).into_iter().map(|slot| (slot, self.slots[&slot])).collect()
     }
 
-    /// Returns the positions at which other copies of `message` were routed. Equal content counts only if the message's run
-    /// has ended without sending it here. See [`later_runs`] for `runs`.
+    /// Returns the positions at which other copies of `message` were routed. Equal content counts only if the message may
+    /// have been forgotten in a crash. See [`later_runs`] for `runs`.
     pub(crate) fn copies_of(&self, message: &Routed, runs: &[(u64, u64)]) -> Vec<Position> {
         let Some(own) = message.outbox_position() else { return Vec::new() };
         let matching = |ring, fingerprint| {
             self.slots.range(ring).map(|(_, it)| it).filter(move |it| it.fingerprint == fingerprint)
         };
         let mut copies: Vec<_> = matching(ID_SLOTS, message.key()).collect();
-        if let Some((last, later)) = later_runs(message, runs)
-            && last < own.number
-            && !later.is_empty()
-        {
-            let early = matching(EARLY_SLOTS, content_hash(message));
-            copies.extend(early.filter(|it| later.iter().any(|start| start.source == it.source)));
+        let successors = self.successors(message, own, runs);
+        if !successors.is_empty() {
+            copies.extend(
+                matching(EARLY_SLOTS, content_hash(message)).filter(|it| successors.contains(&it.source)),
+            );
         }
         copies.iter().map(|it| Position { source: it.source, number: it.number, ..own.clone() }).collect()
+    }
+
+    /// Returns the sources of the later runs, if the message's run may have ended without sending it here.
+    fn successors(&self, message: &Routed, own: &Position, runs: &[(u64, u64)]) -> Vec<u64> {
+        if message.origin.publisher == self.me {
+            // Numbers continue from the last entry that had reached the disk.
+            let follows = |(source, first): &&(u64, u64)| {
+                *source != own.source && first.saturating_sub(own.number) < EARLY_POSITIONS
+            };
+            return Vec::from_iter(self.first.get(&self.me).filter(follows).map(|(source, _)| *source));
+        }
+        let later = later_runs(message, runs).filter(|(last, _)| *last < own.number);
+        later.into_iter().flat_map(|(_, starts)| starts).map(|start| start.source).collect()
     }
 
     fn insert(&mut self, ring: Range<u16>, fingerprint: u64, &Position { source, number, .. }: &Position) {

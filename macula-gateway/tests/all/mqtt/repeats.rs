@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use macula::{Node, Publish};
-use macula_transport::memory::Faults;
 use tokio::time::{sleep, timeout};
 
 use super::deferred_writes::copy_directory;
@@ -218,17 +217,47 @@ async fn a_replica_deletes_a_forgotten_message_that_its_connected_owner_has_miss
     let sensor = sites.mesh.node(sites.builder(2)).await;
     let mut lamp = subscriber(&gateway, persistent("lamp")).await;
     sleep(MINUTE).await;
-    tokio::join!(send(&sensor, 0..2, false), expect(&mut lamp, 0..2));
-    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 0..3, false), expect(&mut lamp, 0..3));
+    sleep(10 * SECOND).await;
     copy_directory(&sites.data_dir(2), &sites.data_dir(3));
-    let (from, to) = (sensor.node_id(), gateway.node().node_id());
-    sites.mesh.network().set_faults_between(from, to, Faults { latency: SECOND, ..Faults::default() });
+    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
     assert!(timeout(MOMENT, send(&sensor, 2..3, false)).await.is_err());
-    sites.mesh.network().clear_faults_between(from, to);
     let sensor = restart_from_copy(&sites, sensor).await;
+    // The old connection has to time out, or the network would deliver its frames.
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    sleep(MINUTE).await;
     tokio::join!(send(&sensor, 2..5, false), expect(&mut lamp, 2..5));
     expect_nothing(&mut lamp).await;
 
     sites.mesh.crash(gateway).await;
     expect_nothing(&mut persistent("lamp").to(&replica).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_returns_last_does_not_repeat_a_message_of_the_owners_own_client() {
+    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
+        let sites = Sites::new(10_000);
+        let [gateway, replica] = sites.start().await;
+        let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+        let mut switch = clean("switch").to(&gateway).await;
+        sleep(MINUTE).await;
+        tokio::join!(publish(&mut switch, 0..2), expect(&mut lamp, 0..2));
+        drop(lamp);
+        sleep(3 * MINUTE).await;
+        copy_directory(&sites.data_dir(0), &sites.data_dir(3));
+        publish(&mut switch, 2..3).await;
+        sleep(MOMENT).await;
+        sites.mesh.network().crash(replica.node().node_id());
+        sites.mesh.crash(gateway).await;
+        sites.mesh.crash(replica).await;
+
+        let gateway = sites.mesh.gateway(sites.builder(3)).await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        let mut switch = clean("switch").to(&gateway).await;
+        tokio::join!(publish(&mut switch, resent.clone()), expect(&mut lamp, resent));
+        let _replica = sites.mesh.gateway(sites.builder(1)).await;
+        expect(&mut lamp, late).await;
+        expect_nothing(&mut lamp).await;
+    }
 }
