@@ -130,3 +130,7 @@ pub(crate) fn later_runs(message: &Routed, runs: &[(u64, u64)]) -> Option<(u64, 
 fn content_hash(message: &Routed) -> u64 {
     hash(&[message.topic.as_str().as_bytes(), &[0], &message.payload.bytes])
 }
+
+#[cfg(test)]
+#[path = "resent_test.rs"]
+mod tests;

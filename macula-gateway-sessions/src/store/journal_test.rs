@@ -67,6 +67,16 @@ fn writes_survive_a_crash_before_and_after_a_fold() {
 }
 
 #[test]
+fn the_journal_creates_the_table_of_routed_messages() {
+    let (directory, mut writer) = start();
+    let mut batch = Pending::default();
+    batch.routed.insert(7, RoutedRecord { count: 1, fingerprint: 2, source: 3, number: 4 });
+    writer.write(&batch).unwrap();
+    let routed = open_tables(&crash(&directory).path().join(DATABASE)).unwrap().loaded.routed;
+    assert!(matches!(routed[&7], RoutedRecord { count: 1, fingerprint: 2, source: 3, number: 4 }));
+}
+
+#[test]
 fn the_journal_continues_after_a_compaction_and_ends_sessions() {
     let (directory, mut writer) = start();
     write(&mut writer, 1);
