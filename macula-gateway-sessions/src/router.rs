@@ -224,9 +224,12 @@ impl Router {
                 }
                 self.has_live_only.store(true, Relaxed);
             }
-            let position = position.filter(|_| !self.has_older.load(Relaxed));
+            // The outbox skips a message whose id it knows. Sessions recognise that by the position of its first copy.
+            let first =
+                message.id().and_then(|_| self.resendable.lock().first_position(Routed::of(message).0.key()));
+            let position = first.or_else(|| position.map(|it| self.position(message, it, false)));
             self.record(message, Subscribers::All);
-            queue(message, position.map(|it| self.position(message, it, false)), audience.iter());
+            queue(message, position.filter(|_| !self.has_older.load(Relaxed)), audience.iter());
             return;
         };
         let mut cursors = self.cursors.lock();

@@ -76,6 +76,12 @@ impl ResendableMessages {
         std::mem::take(&mut self.unsaved).into_iter().map(|slot| (slot, self.slots[&slot])).collect()
     }
 
+    /// Returns the position of a routed message with an id, without its series.
+    pub(crate) fn first_position(&self, key: u64) -> Option<Position> {
+        let (_, it) = self.slots.range(ID_SLOTS).find(|(_, it)| it.fingerprint == key)?;
+        Some(Position { source: it.source, number: it.number, series: Box::default(), is_assigned: false })
+    }
+
     /// Returns the positions at which other copies of `message` were routed. Equal content counts only if the message may
     /// have been forgotten in a crash. See [`later_runs`] for `runs`.
     pub(crate) fn copies_of(&self, message: &Routed, runs: &[(u64, u64)]) -> Vec<Position> {

@@ -261,3 +261,23 @@ async fn a_replica_that_returns_last_does_not_repeat_a_message_of_the_owners_own
         expect_nothing(&mut lamp).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_whose_id_the_outbox_knows_is_not_delivered_again_after_a_restart() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    // A gateway's own messages pass through its outbox only if there is another gateway.
+    let replica = sites.mesh.gateway(sites.builder(1)).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(gateway.node(), 0..1, true), expect(&mut lamp, 0..1));
+    sleep(MINUTE).await;
+    sites.mesh.crash(replica).await;
+    sites.mesh.crash(gateway).await;
+
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(gateway.node(), 0..2, true), expect(&mut lamp, 1..2));
+    expect_nothing(&mut lamp).await;
+}
