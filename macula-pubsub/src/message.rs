@@ -532,7 +532,9 @@ impl Incoming {
         let sequence = header.sequence;
         let retained_as = header.retained;
         let number = (header.acknowledge > 0).then_some(AckNumber(header.acknowledge));
-        let outbox_position = number.map(|_| header.outbox_position).unwrap_or_default();
+        // The entries that a carrier brings take their series from the position.
+        let outbox_position =
+            if number.is_some() || header.is_carrier { header.outbox_position } else { Bytes::new() };
         let content = Content {
             realm,
             topic,
@@ -607,6 +609,19 @@ mod tests {
             outbox_position: Bytes::new(),
             published_at: None,
             time: None,
+        }
+    }
+
+    #[test]
+    fn a_carrier_keeps_the_position_for_its_entries() {
+        let sent = Content { outbox_position: "position".into(), ..content(Payload::new("hi")) };
+        for (is_carrier, position) in [(true, "position"), (false, "")] {
+            let header = wire::Publish {
+                is_carrier,
+                ..sent.to_wire(Duration::ZERO, &Scope::default(), None, Vec::new())
+            };
+            let received = Incoming::from_wire(sent.publisher, header, Bytes::new()).unwrap();
+            assert_eq!(received.content.outbox_position, position);
         }
     }
 
