@@ -31,6 +31,7 @@ pub mod pace;
 pub mod properties;
 pub mod publish;
 pub mod quota;
+pub mod resent;
 pub mod state_usage;
 pub mod sys;
 pub mod users;

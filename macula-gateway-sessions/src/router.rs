@@ -48,6 +48,7 @@ pub(crate) use subscriber::{Recipient, Subscriber};
 use macula_gateway_clients::clock::Moment;
 use macula_gateway_clients::message::{EXPIRES, Position, Routed, has_retain_flag};
 use macula_gateway_clients::namespace::Namespace;
+use macula_gateway_clients::resent::{ResendableMessages, RoutedSlots};
 
 use self::audience::Audiences;
 use self::cursors::Cursors;
@@ -58,7 +59,6 @@ use self::retained::LookUps;
 use self::similar::SimilarPatterns;
 use crate::delivery::{SessionId, Subscription};
 use crate::legacy::TopicSeries;
-use crate::protocol::{ResendableMessages, RoutedSlots};
 
 /// Number of messages routed before yielding to the connections.
 const BATCH: usize = 256;
@@ -117,7 +117,7 @@ pub(crate) struct Router {
     pub(crate) declined: AtomicU64,
     /// Locked while a message with a position is queued, so that its two copies cannot interleave.
     cursors: Mutex<Cursors>,
-    pub(crate) resendable: Mutex<ResendableMessages>,
+    pub(crate) resendable: Arc<Mutex<ResendableMessages>>,
     legacy_series: Mutex<TopicSeries>,
     /// Whether a gateway of an older release is in the mesh.
     pub(crate) has_older: Arc<AtomicBool>,
@@ -155,7 +155,7 @@ impl Router {
             has_live_only: AtomicBool::new(false),
             declined: AtomicU64::new(0),
             cursors: Mutex::default(),
-            resendable: Mutex::new(ResendableMessages::restore(node.node_id(), routed)),
+            resendable: Arc::new(Mutex::new(ResendableMessages::restore(routed))),
             legacy_series: Mutex::default(),
             has_older: Arc::default(),
             namespace: Namespace::of(&node),
@@ -226,7 +226,7 @@ impl Router {
             }
             // The outbox skips a message whose id it knows. Sessions recognise that by the position of its first copy.
             let first =
-                message.id().and_then(|_| self.resendable.lock().first_position(Routed::of(message).0.key()));
+                message.id().and_then(|_| self.resendable.lock().position_of(Routed::of(message).0.key()));
             let position = first.or_else(|| position.map(|it| self.position(message, it, false)));
             self.record(message, Subscribers::All);
             queue(message, position.filter(|_| !self.has_older.load(Relaxed)), audience.iter());
@@ -253,8 +253,8 @@ impl Router {
 
     /// Records a message that persistent sessions have got from its publisher, in case a replica has another copy.
     fn record_resendable(&self, message: &Message, routed: Option<Arc<Routed>>) {
-        if let Some(routed) = routed {
-            self.resendable.lock().record(&routed, message.id().is_some());
+        if let Some((routed, id)) = routed.zip(message.id()) {
+            self.resendable.lock().record(&routed, id);
         }
     }
 

@@ -81,6 +81,7 @@ mod refresh;
 mod replacement;
 mod replica;
 mod replication;
+mod resent;
 mod restore;
 mod retirement;
 mod revocation;

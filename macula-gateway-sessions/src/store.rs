@@ -22,11 +22,12 @@ use std::sync::{Arc, Weak};
 use macula::pubsub::durable::Span;
 use macula::{Message, Name};
 use macula_gateway_clients::pace::{PublisherPace, Publishing};
+use macula_gateway_clients::resent::RoutedSlots;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::delivery::{Delivery, Place, SessionId};
-use crate::protocol::{DONE_MAX, Done, RoutedSlots};
+use crate::protocol::{DONE_MAX, Done};
 use writer::{Queued, Shared, Urgency};
 
 pub(crate) use codec::{SavedDelivery, read_message, read_queued, write_message, write_queued};

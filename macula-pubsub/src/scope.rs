@@ -263,6 +263,16 @@ impl Scope {
         self.may_cross(realm, topic, &self.rules.export)
     }
 
+    /// Returns whether a mesh topic is one of the scope's own, and is exported.
+    pub fn exports(&self, topic: &Name) -> bool {
+        self.contains(&self.realm, topic.as_str()) && self.may_leave(&self.realm, topic)
+    }
+
+    /// Returns whether a mesh topic is one of the scope's own, and is imported.
+    pub fn imports(&self, topic: &Name) -> bool {
+        self.contains(&self.realm, topic.as_str()) && self.may_enter(&self.realm, topic)
+    }
+
     /// Returns the time for which a message on a mesh topic may wait before it leaves the scope.
     pub fn export_delay(&self, realm: &Realm, topic: &Name) -> Duration {
         let ScopeRules { export_delay, urgent, .. } = &self.rules;

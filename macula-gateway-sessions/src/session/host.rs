@@ -74,7 +74,7 @@ impl Host {
         let host = Self {
             node: node.clone(),
             store: LazyStore::new(node.clone(), earlier.map(|_| store)),
-            replication: Replication::new(node.clone(), router.has_older.clone()),
+            replication: Replication::new(node.clone(), &router),
             router,
             quotas,
             state_usage: StateUsage::new(node.state()),

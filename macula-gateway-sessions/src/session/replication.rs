@@ -37,6 +37,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use macula::pubsub::MissHandler;
 use macula::{Name, Node, NodeId};
+use macula_gateway_clients::resent::ResendableMessages;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -55,6 +56,7 @@ use self::registry::Registries;
 use self::stored_lapses::StoredLapses;
 use crate::delivery::SessionName;
 use crate::protocol::{Epoch, EpochClock};
+use crate::router::Router;
 
 /// Timeout for a gateway whose answer is required, unless it is declared dead first.
 const REQUIRED_PEER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -94,6 +96,7 @@ struct Inner {
     has_discovered: watch::Sender<bool>,
     /// Whether a live gateway runs an older release.
     has_older: Arc<AtomicBool>,
+    resendable: Arc<Mutex<ResendableMessages>>,
     /// Whether a live gateway runs a release [without series](crate::legacy).
     needs_legacy_ranges: AtomicBool,
     started: Instant,
@@ -105,12 +108,13 @@ struct Inner {
 
 impl Replication {
     /// Restores the events that have yet to be reported to other gateways. Blocks on disk I/O.
-    pub(crate) fn new(node: Node, has_older: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(node: Node, router: &Router) -> Self {
         let started = Instant::now();
         let lapses = Arc::new(StoredLapses::open(node.operator().data_dir()));
         let [misses, doubts] = [lapses.clone(), lapses.clone()];
         Self(Arc::new(Inner {
-            has_older,
+            has_older: router.has_older.clone(),
+            resendable: router.resendable.clone(),
             needs_legacy_ranges: AtomicBool::new(false),
             started,
             epochs: Mutex::new(EpochClock::new(&node.node_id())),
@@ -278,6 +282,10 @@ impl Replication {
     pub(crate) fn is_cut_off(&self) -> bool {
         self.0.lapses.with(|lapses| lapses.has_absent())
             || self.0.peers.lock().values().any(|peer| !peer.is_responding())
+    }
+
+    pub(crate) fn resendable(&self) -> &Mutex<ResendableMessages> {
+        &self.0.resendable
     }
 
     pub(crate) fn has_replicas(&self) -> bool {

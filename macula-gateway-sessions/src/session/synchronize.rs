@@ -14,10 +14,11 @@ use tokio::time::{Instant, sleep};
 
 use super::comparison::{Comparison, Duties};
 use super::replication::{Part, Snapshot};
+use super::resent::later_runs;
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use crate::delivery::SessionName;
-use crate::protocol::{Convergence, Decision, NextRound, ReplicaFacts, RoundOutcome, later_runs};
+use crate::protocol::{Convergence, Decision, NextRound, ReplicaFacts, RoundOutcome};
 
 /// Delay before asking an owner again that has not answered, or is not ready.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -255,16 +256,12 @@ impl SessionState {
         let removed = self.remove_queued(|backlog, delivery| {
             let message = &delivery.message;
             // A publisher that has crashed may have forgotten the message before sending it to the owner.
-            let is_run_overtaken = || {
-                let runs = node.operator().proxy().received_runs(&message.origin.publisher);
-                let mut starts = later_runs(message, &runs).into_iter().flat_map(|(_, starts)| starts);
-                starts.any(|start| backlog.is_overtaken(&message.with_position(start), &known))
-            };
+            let is_overtaken_from = |start| backlog.is_overtaken(&message.with_position(start), &known);
             !duties.must_forward(delivery)
                 && !backlog.is_in(message, &known)
                 && (duties.provenance(delivery).is_none()
                     || backlog.is_overtaken(message, &known)
-                    || is_run_overtaken())
+                    || later_runs(&node, message).into_iter().any(is_overtaken_from))
         });
         if !removed.is_empty() {
             self.queue.remember().forget_inventory();

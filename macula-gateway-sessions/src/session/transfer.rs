@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::comparison::Duties;
 use super::queue::Pushed;
 use super::replication::{Part, Snapshot, Summary};
+use super::resent::MatchedCopies;
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
@@ -57,6 +58,7 @@ struct Transfer<'a> {
     inserted: u64,
     /// The messages that the holder has dropped since it gave up the session.
     dropped: Shortfall,
+    matched: MatchedCopies,
 }
 
 /// The receiver's side.
@@ -184,6 +186,7 @@ impl<'a> Transfer<'a> {
             keys: Vec::new(),
             inserted: 0,
             dropped: Shortfall::default(),
+            matched: MatchedCopies::new(),
         }
     }
 
@@ -317,10 +320,15 @@ impl<'a> Transfer<'a> {
             match self.sessions.replication().fetch(self.holder, &self.session.name, part).await {
                 Ok(found) => {
                     let mut found = found?;
+                    let mut state = self.state()?;
                     if self.is_offer {
-                        Self::complete_unsubscribed(&mut *self.state()?, &found.queue);
+                        Self::complete_unsubscribed(&mut state, &found.queue);
                     }
-                    self.complete_resent(&found.queue)?;
+                    for message in found.queue.iter().rev().map(|saved| &saved.delivery.message) {
+                        if state.queue.remember().lacks(message) {
+                            state.complete_resent(message, &mut self.matched);
+                        }
+                    }
                     self.dropped.merge(std::mem::take(&mut found.dropped));
                     return Some(found);
                 }
@@ -360,22 +368,6 @@ impl<'a> Transfer<'a> {
         if !lacking.is_empty() {
             state.requeue(lacking, &holder.keys());
         }
-    }
-
-    /// Completes the messages of which the client has received another copy. They would arrive behind later messages.
-    fn complete_resent(&self, fetched: &[SavedDelivery]) -> Option<()> {
-        for message in fetched.iter().map(|saved| &saved.delivery.message) {
-            let runs = self.sessions.node().operator().proxy().received_runs(&message.origin.publisher);
-            let copies = self.sessions.router().resendable.lock().copies_of(message, &runs);
-            for position in copies {
-                let mut state = self.state()?;
-                let backlog = state.queue.remember();
-                if backlog.lacks(message) && backlog.is_completed(&message.with_position(position)) {
-                    state.complete_message(message);
-                }
-            }
-        }
-        Some(())
     }
 
     /// Completes the offered messages for subscriptions that the client has ended (MQTT 5, section 3.10.4).

@@ -70,10 +70,10 @@ fn writes_survive_a_crash_before_and_after_a_fold() {
 fn the_journal_creates_the_table_of_routed_messages() {
     let (directory, mut writer) = start();
     let mut batch = Pending::default();
-    batch.routed.insert(7, RoutedRecord { count: 1, fingerprint: 2, source: 3, number: 4 });
+    batch.routed.insert(7, [1, 2, 3, 4, 5].into());
     writer.write(&batch).unwrap();
     let routed = open_tables(&crash(&directory).path().join(DATABASE)).unwrap().loaded.routed;
-    assert!(matches!(routed[&7], RoutedRecord { count: 1, fingerprint: 2, source: 3, number: 4 }));
+    assert_eq!(<[u64; 5]>::from(routed[&7]), [1, 2, 3, 4, 5]);
 }
 
 #[test]

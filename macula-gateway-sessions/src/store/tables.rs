@@ -10,7 +10,7 @@
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
 //!   completed       session, source         ──▶ first and last position of each span
-//!   routed          ring slot               ──▶ count, fingerprint, source, position; the table may be missing
+//!   routed          ring slot               ──▶ the fields of a `RoutedRecord`; the table may be missing
 //!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
 //! ```
 //!
@@ -30,6 +30,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use macula::pubsub::durable::Span;
 use macula_gateway_clients::message::Routed;
+use macula_gateway_clients::resent::RoutedSlots;
 use macula_storage as storage;
 use macula_storage::journal::{Journal, JournalId, Replay};
 use redb::{
@@ -41,7 +42,7 @@ use super::codec::{SavedDelivery, read_message, read_queued};
 use super::record::{SavedSession, SavedSubscription};
 use super::rows::{RecordingTable, RowChange, Rows};
 use super::spill::{self, SPILL, SpillOffset};
-use crate::protocol::{Completed, Done, RoutedRecord, RoutedSlots};
+use crate::protocol::{Completed, Done};
 
 pub(super) const SESSIONS: TableDefinition<'static, u64, &[u8]> = TableDefinition::new("sessions");
 pub(super) const SUBSCRIPTIONS: TableDefinition<'static, SubscriptionKey, &[u8]> =
@@ -52,7 +53,7 @@ pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinitio
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
 pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
     TableDefinition::new("completed");
-pub(super) const ROUTED: TableDefinition<'static, u16, [u64; 4]> = TableDefinition::new("routed");
+pub(super) const ROUTED: TableDefinition<'static, u16, [u64; 5]> = TableDefinition::new("routed");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 const JOURNAL: TableDefinition<'static, (), u64> = TableDefinition::new("journal");
 
@@ -308,12 +309,12 @@ fn read_routed(database: &Database) -> Result<RoutedSlots, Error> {
         Err(TableError::TableDoesNotExist(_)) => return Ok(RoutedSlots::new()),
         table => table?,
     };
-    let record =
-        |[count, fingerprint, source, number]: [u64; 4]| RoutedRecord { count, fingerprint, source, number };
-    Ok(table
-        .iter()?
-        .map(|row| row.map(|(slot, it)| (slot.value(), record(it.value()))))
-        .collect::<Result<_, _>>()?)
+    let mut slots = RoutedSlots::new();
+    for row in table.iter()? {
+        let (slot, record) = row?;
+        slots.insert(slot.value(), record.value().into());
+    }
+    Ok(slots)
 }
 
 fn read(database: &Database) -> Result<(Vec<LoadedSession>, RefCounts), Error> {

@@ -11,6 +11,7 @@ use std::{mem, thread};
 use macula::Message;
 use macula::diagnostics::disk_writes;
 use macula_gateway_clients::pace::Publishers;
+use macula_gateway_clients::resent::RoutedSlots;
 use macula_storage::journal::Journal;
 use macula_storage::{Compactor, SpareSpace};
 use parking_lot::{Condvar, Mutex};
@@ -28,7 +29,7 @@ use super::tables::{
     SUBSCRIPTIONS, guard_access, open as open_tables, put_subscription,
 };
 use crate::delivery::{Delivery, Place, SessionId};
-use crate::protocol::{Done, RoutedRecord, RoutedSlots};
+use crate::protocol::Done;
 
 #[cfg(feature = "testing")]
 use macula_proto::erase::boxed;
@@ -637,8 +638,8 @@ impl Writer {
             Self::write_subscriptions(&rows, batch)?;
             writer.write_sessions(&rows, batch)?;
             writer.write_queues(&rows, batch)?;
-            for (slot, RoutedRecord { count, fingerprint, source, number }) in &batch.routed {
-                rows.open(ROUTED)?.insert(*slot, [*count, *fingerprint, *source, *number])?;
+            for (slot, record) in &batch.routed {
+                rows.open(ROUTED)?.insert(*slot, (*record).into())?;
             }
             let mut pages = Vec::new();
             for (session, changes) in &batch.spills {

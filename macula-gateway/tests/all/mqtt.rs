@@ -23,6 +23,7 @@ mod properties;
 mod readings;
 mod repeats;
 mod replacement;
+mod resent;
 mod restarts;
 mod retirement;
 mod scopes;

@@ -158,7 +158,7 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-clients/src`, in the form of [`FACADE`].
-const CLIENTS: [&str; 20] = [
+const CLIENTS: [&str; 21] = [
     "sys",
     "clock",
     "pace",
@@ -176,6 +176,7 @@ const CLIENTS: [&str; 20] = [
     "connection",
     "offers",
     "message",
+    "resent",
     "publish",
     "properties",
     "failures",

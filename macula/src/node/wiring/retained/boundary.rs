@@ -46,16 +46,6 @@ impl Core {
 }
 
 impl ValueBoundary {
-    fn is_exported(&self, topic: &Name) -> bool {
-        let scope = &self.member.scope;
-        scope.contains(scope.realm(), topic.as_str()) && scope.may_leave(scope.realm(), topic)
-    }
-
-    fn is_imported(&self, topic: &Name) -> bool {
-        let scope = &self.member.scope;
-        scope.contains(scope.realm(), topic.as_str()) && scope.may_enter(scope.realm(), topic)
-    }
-
     /// Returns whether a value's publisher is in this scope, or was until its retirement.
     fn was_published_in_scope(&self, value: &Bytes) -> bool {
         let Self { member, peer_view, .. } = self;
@@ -105,22 +95,26 @@ impl ScopeBoundary for ValueBoundary {
     }
 
     fn may_leave(&self, topic: &Name, is_tombstone: bool) -> bool {
-        self.is_exported(topic) || is_tombstone && self.is_imported(topic)
+        self.member.scope.exports(topic) || is_tombstone && self.member.scope.imports(topic)
     }
 
     fn may_return(&self, topic: &Name, value: &Bytes) -> bool {
-        let Some(id) = self.reader.publisher(value).filter(|_| self.is_imported(topic)) else { return false };
+        let Some(id) = self.reader.publisher(value).filter(|_| self.member.scope.imports(topic)) else {
+            return false;
+        };
         !self.was_published_in_scope(value) && self.knows(|it| it.id() == id && ScopeTag::of(it).is_none())
     }
 
     fn may_enter(&self, topic: &Name, value: &Bytes, is_tombstone: bool) -> bool {
-        self.is_exported(topic) && (self.was_published_in_scope(value) || is_tombstone)
-            || self.is_imported(topic)
+        self.member.scope.exports(topic) && (self.was_published_in_scope(value) || is_tombstone)
+            || self.member.scope.imports(topic)
     }
 
     /// A will that a server has published has replaced the value which a new board would have inherited.
     fn may_fill(&self, topic: &Name, value: &Bytes) -> bool {
-        if !self.is_exported(topic) || !self.reader.message_id(value).is_some_and(|id| is_site_will_id(&id)) {
+        if !self.member.scope.exports(topic)
+            || !self.reader.message_id(value).is_some_and(|id| is_site_will_id(&id))
+        {
             return false;
         }
         let publisher = self.reader.publisher(value);
@@ -132,7 +126,7 @@ impl ScopeBoundary for ValueBoundary {
     fn is_orphan(&self, topic: &Name, value: &Bytes) -> bool {
         let is_retired = |node| self.peer_view.trust_store.is_retired(&node);
         self.reader.publisher(value).is_some_and(is_retired)
-            && (!self.is_imported(topic) || self.was_published_in_scope(value))
+            && (!self.member.scope.imports(topic) || self.was_published_in_scope(value))
     }
 
     fn moved_name(&self, topic: &Name, value: &Bytes) -> Option<Name> {

@@ -1,0 +1,280 @@
+//! A message that is published again after a crash of its node is not repeated behind later ones, and equal messages are not lost.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use macula::{Node, Publish};
+use macula_gateway_core::resent::resent_id;
+use tokio::time::{sleep, timeout};
+
+use super::deferred_writes::copy_directory;
+use super::outages::{MINUTE, SECOND, Sites, clean, expect, expect_nothing, persistent, publish, subscriber};
+use super::probe::{Probe, block, text};
+
+const MOMENT: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+enum Id {
+    None,
+    /// The message's number.
+    Number,
+    /// The one that a gateway gives a message with the DUP flag.
+    Resent,
+}
+
+/// Publishes on the topics `n/NUMBER`.
+async fn send(sensor: &Node, numbers: Range<u32>, id: Id) {
+    for number in numbers {
+        let message = Publish::new(&format!("n.{number}"), "").unwrap();
+        let message = match id {
+            Id::None => message,
+            Id::Number => message.id(&number.to_string()),
+            Id::Resent => message.id(&resent_id(sensor.operator().proxy().outbox_start().1)),
+        };
+        sensor.publish_acknowledged(message, 10 * SECOND).await.unwrap();
+    }
+}
+
+/// Like [`publish`], with the DUP flag.
+async fn resend(client: &mut Probe, numbers: Range<u32>) {
+    for number in numbers {
+        client.send(0x3A, &[text(&format!("n/{number}")), vec![0, 7], block(5, &[])].concat()).await;
+        assert_eq!(client.next().await[0], 0x40, "PUBACK for {number}");
+    }
+}
+
+/// Publishes message 2, and restarts the sensor from a disk that lacks it.
+async fn send_and_forget(sites: &Sites, sensor: Node, id: Id) -> Node {
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    send(&sensor, 2..3, id).await;
+    restart_from_copy(sites, sensor).await
+}
+
+async fn restart_from_copy(sites: &Sites, sensor: Node) -> Node {
+    sites.mesh.network().crash(sensor.node_id());
+    sensor.shutdown().await;
+    let sensor = sites.mesh.node(sites.builder(3)).await;
+    sensor.arrived().await;
+    sensor
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_and_sent_again() {
+    // A forgotten message that is not resent has to arrive after all.
+    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
+        let sites = Sites::new(10_000);
+        let [gateway, _replica] = sites.start().await;
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        let lamp = subscriber(&gateway, persistent("lamp")).await;
+        sleep(MINUTE).await;
+        sites.mesh.crash(gateway).await;
+        drop(lamp);
+        sleep(MINUTE).await;
+        send(&sensor, 0..2, Id::None).await;
+        let sensor = send_and_forget(&sites, sensor, Id::None).await;
+        send(&sensor, resent.clone(), Id::Resent).await;
+
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        for numbers in [0..2, resent, late] {
+            expect(&mut lamp, numbers).await;
+        }
+        let further = timeout(MINUTE, lamp.bytes()).await;
+        assert!(further.is_err(), "{further:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_owner_still_refuses_the_first_copy_of_a_resent_message() {
+    for (id, resent) in [(Id::None, Id::Resent), (Id::Number, Id::Number)] {
+        let sites = Sites::new(10_000);
+        let [gateway, replica] = sites.start().await;
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        drop(subscriber(&gateway, persistent("lamp")).await);
+        sleep(MINUTE).await;
+        sites.mesh.crash(gateway).await;
+        sleep(MINUTE).await;
+        send(&sensor, 0..2, id).await;
+        let sensor = send_and_forget(&sites, sensor, id).await;
+        sites.mesh.crash(replica).await;
+        send(&sensor, 2..5, resent).await;
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        expect(&mut lamp, 0..5).await;
+        sleep(MINUTE).await;
+
+        sites.mesh.crash(gateway).await;
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        let _replica = sites.mesh.gateway(sites.builder(1)).await;
+        expect_nothing(&mut lamp).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_owner_refuses_the_second_copy_of_a_message_with_an_id() {
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    sleep(MINUTE).await;
+    sites.mesh.crash(replica).await;
+    sleep(MINUTE).await;
+    let (sensor, ()) = tokio::join!(send_and_forget(&sites, sensor, Id::Number), expect(&mut lamp, 2..3));
+    sleep(MINUTE).await;
+
+    sites.mesh.crash(gateway).await;
+    let _replica = sites.mesh.gateway(sites.builder(1)).await;
+    send(&sensor, 2..4, Id::Number).await;
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    expect(&mut lamp, 3..4).await;
+    expect_nothing(&mut lamp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_deletes_a_forgotten_message_that_its_connected_owner_has_missed() {
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 0..3, Id::None), expect(&mut lamp, 0..3));
+    sleep(10 * SECOND).await;
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
+    assert!(timeout(MOMENT, send(&sensor, 2..3, Id::None)).await.is_err());
+    let sensor = restart_from_copy(&sites, sensor).await;
+    // The old connection has to time out, or the network would deliver its frames.
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 2..5, Id::None), expect(&mut lamp, 2..5));
+    expect_nothing(&mut lamp).await;
+
+    sites.mesh.crash(gateway).await;
+    expect_nothing(&mut persistent("lamp").to(&replica).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_returns_last_does_not_repeat_a_message_of_the_owners_own_client() {
+    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
+        let sites = Sites::new(10_000);
+        let [gateway, replica] = sites.start().await;
+        let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+        let mut switch = clean("switch").to(&gateway).await;
+        sleep(MINUTE).await;
+        tokio::join!(publish(&mut switch, 0..2), expect(&mut lamp, 0..2));
+        drop(lamp);
+        sleep(3 * MINUTE).await;
+        copy_directory(&sites.data_dir(0), &sites.data_dir(3));
+        publish(&mut switch, 2..3).await;
+        sleep(MOMENT).await;
+        sites.mesh.network().crash(replica.node().node_id());
+        sites.mesh.crash(gateway).await;
+        sites.mesh.crash(replica).await;
+
+        let gateway = sites.mesh.gateway(sites.builder(3)).await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        let mut switch = clean("switch").to(&gateway).await;
+        tokio::join!(resend(&mut switch, resent.clone()), expect(&mut lamp, resent));
+        let _replica = sites.mesh.gateway(sites.builder(1)).await;
+        expect(&mut lamp, late).await;
+        expect_nothing(&mut lamp).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_whose_id_the_outbox_knows_is_not_delivered_again_after_a_restart() {
+    let sites = Sites::new(10_000);
+    let [gateway] = sites.start().await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    // A gateway's own messages pass through its outbox only if there is another gateway.
+    let replica = sites.mesh.gateway(sites.builder(1)).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(gateway.node(), 0..1, Id::Number), expect(&mut lamp, 0..1));
+    sleep(MINUTE).await;
+    sites.mesh.crash(replica).await;
+    sites.mesh.crash(gateway).await;
+
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(gateway.node(), 0..2, Id::Number), expect(&mut lamp, 1..2));
+    expect_nothing(&mut lamp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_takes_over_at_once_discards_the_first_copy() {
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 0..3, Id::None), expect(&mut lamp, 0..3));
+    sleep(10 * SECOND).await;
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
+    assert!(timeout(MOMENT, send(&sensor, 2..3, Id::None)).await.is_err());
+    let sensor = restart_from_copy(&sites, sensor).await;
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 2..5, Id::Resent), expect(&mut lamp, 2..5));
+    sleep(MOMENT).await;
+
+    sites.mesh.crash(gateway).await;
+    expect_nothing(&mut persistent("lamp").to(&replica).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resent_message_stands_for_one_forgotten_message_only() {
+    for (id, late) in [(Id::Resent, 2), (Id::None, 3)] {
+        let sites = Sites::new(10_000);
+        let [gateway, _replica] = sites.start().await;
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        drop(subscriber(&gateway, persistent("lamp")).await);
+        sleep(MINUTE).await;
+        sites.mesh.crash(gateway).await;
+        sleep(MINUTE).await;
+        send(&sensor, 0..1, Id::None).await;
+        copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+        for _ in 0..3 {
+            send(&sensor, 1..2, Id::None).await;
+        }
+        let sensor = restart_from_copy(&sites, sensor).await;
+        send(&sensor, 1..2, id).await;
+
+        let gateway = sites.restart_first().await;
+        let mut lamp = persistent("lamp").to(&gateway).await;
+        expect(&mut lamp, 0..2).await;
+        for _ in 0..late {
+            expect(&mut lamp, 1..2).await;
+        }
+        expect_nothing(&mut lamp).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resent_message_does_not_stand_for_an_equal_one_that_its_gateway_has_stored() {
+    let sites = Sites::new(10_000);
+    let [gateway, other] = sites.start().await;
+    let _logger = subscriber(&other, persistent("logger")).await;
+    sleep(MINUTE).await;
+    sites.mesh.crash(gateway).await;
+    drop(subscriber(&other, persistent("lamp")).await);
+    sleep(MINUTE).await;
+    sites.mesh.crash(other).await;
+    let gateway = sites.restart_first().await;
+    sleep(MINUTE).await;
+    publish(&mut clean("switch").to(&gateway).await, 0..1).await;
+    sites.mesh.crash(gateway).await;
+
+    let gateway = sites.restart_first().await;
+    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    let mut switch = clean("switch").to(&gateway).await;
+    tokio::join!(resend(&mut switch, 0..1), expect(&mut lamp, 0..1));
+    let _other = sites.mesh.gateway(sites.builder(1)).await;
+    expect(&mut lamp, 0..1).await;
+    expect_nothing(&mut lamp).await;
+}
