@@ -169,8 +169,10 @@ impl MessageClock {
         let (mut timeline, _) = self.advance();
         let mut peers = self.peers();
         let Some(clock) = clock else {
-            if peers.leads.remove(&peer).is_some() && peers.source == Some(peer) {
-                timeline.withdraw_confirmation();
+            let was_connected = peers.leads.remove(&peer).is_some();
+            if peers.source == Some(peer) {
+                // After a restart, it is unknown whether the peer's clock was wrong before or is wrong now.
+                if was_connected { timeline.withdraw_confirmation() } else { timeline.doubt() }
             }
             return;
         };

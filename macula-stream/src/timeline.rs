@@ -220,6 +220,11 @@ impl Timeline {
         }
     }
 
+    /// Keeps a borrowed time only as an estimate.
+    pub(crate) const fn doubt(&mut self) {
+        self.current.is_confirmed &= self.current.is_trusted;
+    }
+
     /// Returns the time for peers to compare with, if this node trusts its own clock. A confirmed one is not passed on,
     /// so that an error cannot circulate.
     pub(crate) fn reference(&self, timer: UnixMillis) -> Option<UnixMillis> {

@@ -350,3 +350,27 @@ async fn a_reading_from_before_a_restart_is_uncertain_if_it_is_dated_in_the_futu
     mesh.connect(2, 1).await;
     assert!(next(&mut archive).await.time.unwrap().is_uncertain);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_board_doubts_the_time_of_a_server_that_returns_with_an_earlier_one() {
+    let server = clock(NOW + HOUR, ClockTrust::Likely);
+    let (mut mesh, mut archive) = server_and_board(&server, &clock(NOW - HOUR, ClockTrust::Unknown)).await;
+    assert!(!is_reading_uncertain(&mesh, &mut archive).await);
+    archive.commit().await.unwrap();
+    sleep(Duration::from_secs(90)).await;
+    let borrowed = clock(server.now().0, ClockTrust::Never);
+    drop(archive);
+    mesh.cut_power(1).await;
+    sleep(Duration::from_secs(90)).await;
+
+    server.start_ms.store(NOW, Relaxed);
+    mesh.wall_clock = Some(server.clone());
+    let mut archive = subscribe(&mesh.start(1), "archive", "meter").await;
+    mesh.connect(2, 1).await;
+    assert!(is_reading_uncertain(&mesh, &mut archive).await);
+    assert!(mesh.node(2).now().at.0.abs_diff(borrowed.now().0) < 1_000, "the time remains the best estimate");
+
+    server.start_ms.store(NOW + HOUR, Relaxed);
+    sleep(Duration::from_secs(5)).await;
+    assert!(!is_reading_uncertain(&mesh, &mut archive).await);
+}
