@@ -20,7 +20,7 @@ pub mod websocket;
 
 pub use macula_gateway_clients::{
     GatewayError, UsersError, UsersFile, client, client_log, clock, connection, error, hash, message,
-    metrics, namespace, offers, properties, publish, quota, resent, state_usage, users,
+    metrics, namespace, offers, properties, publish, quota, state_usage, users,
 };
 pub use macula_gateway_sessions::{bugs, delivery, exchanges, lazy_box, protocol, session};
 #[cfg(feature = "testing")]

@@ -251,10 +251,10 @@ impl Router {
         self.record_resendable(message, routed.filter(|_| is_next));
     }
 
-    /// Records a message that persistent sessions have got from its publisher, in case a replica has another copy.
+    /// Records a message with an id that persistent sessions have got from its publisher, in case another copy follows.
     fn record_resendable(&self, message: &Message, routed: Option<Arc<Routed>>) {
-        if let Some((routed, id)) = routed.zip(message.id()) {
-            self.resendable.lock().record(&routed, id);
+        if let Some(routed) = routed.filter(|_| message.id().is_some()) {
+            self.resendable.lock().record(&routed);
         }
     }
 

@@ -339,12 +339,6 @@ impl<T: Transport> Durable<T> {
         self.parts.context.store.ledger().runs_received_by_proxy(publisher)
     }
 
-    /// Returns the current [run](crate::OutboxPosition::run), and the last sequence number that was on disk at its start.
-    pub fn outbox_start(&self) -> (u64, u64) {
-        let ledger = self.parts.context.store.ledger();
-        (ledger.run(), ledger.recovered_index)
-    }
-
     /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(&self, realm: &Realm) -> bool {
         self.parts.replacement.is_replacement(realm)

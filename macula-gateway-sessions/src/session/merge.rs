@@ -7,7 +7,6 @@ use std::time::Duration;
 use macula::pubsub::durable::DropReason;
 
 use super::replication::Snapshot;
-use super::resent::MatchedCopies;
 use super::state::SessionState;
 use super::subscriptions::{Changes, Provenance};
 use super::unreleased::unreleased;
@@ -211,8 +210,6 @@ impl SessionState {
             // This gateway's own numbering may be close to the unreleased identifiers of a still earlier owner.
             self.queue.skip_to(snapshots[0].last_number);
         }
-        let mut matched = MatchedCopies::new();
-        waiting.iter().rev().for_each(|saved| self.complete_resent(&saved.delivery.message, &mut matched));
         for SavedDelivery { delivery, is_received } in waiting {
             match is_received {
                 true => self.complete_message(&delivery.message),

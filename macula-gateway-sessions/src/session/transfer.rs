@@ -23,7 +23,6 @@ use tokio::time::{sleep, timeout};
 use super::comparison::Duties;
 use super::queue::Pushed;
 use super::replication::{Part, Snapshot, Summary};
-use super::resent::MatchedCopies;
 use super::sessions::Sessions;
 use super::state::{Session, SessionState};
 use super::subscriptions::Changes;
@@ -58,7 +57,6 @@ struct Transfer<'a> {
     inserted: u64,
     /// The messages that the holder has dropped since it gave up the session.
     dropped: Shortfall,
-    matched: MatchedCopies,
 }
 
 /// The receiver's side.
@@ -186,7 +184,6 @@ impl<'a> Transfer<'a> {
             keys: Vec::new(),
             inserted: 0,
             dropped: Shortfall::default(),
-            matched: MatchedCopies::new(),
         }
     }
 
@@ -324,9 +321,9 @@ impl<'a> Transfer<'a> {
                     if self.is_offer {
                         Self::complete_unsubscribed(&mut state, &found.queue);
                     }
-                    for message in found.queue.iter().rev().map(|saved| &saved.delivery.message) {
+                    for message in found.queue.iter().map(|saved| &saved.delivery.message) {
                         if state.queue.remember().lacks(message) {
-                            state.complete_resent(message, &mut self.matched);
+                            state.complete_resent(message);
                         }
                     }
                     self.dropped.merge(std::mem::take(&mut found.dropped));

@@ -70,10 +70,10 @@ fn writes_survive_a_crash_before_and_after_a_fold() {
 fn the_journal_creates_the_table_of_routed_messages() {
     let (directory, mut writer) = start();
     let mut batch = Pending::default();
-    batch.routed.insert(7, [1, 2, 3, 4, 5].into());
+    batch.routed.insert(7, [1, 2, 3, 4]);
     writer.write(&batch).unwrap();
     let routed = open_tables(&crash(&directory).path().join(DATABASE)).unwrap().loaded.routed;
-    assert_eq!(<[u64; 5]>::from(routed[&7]), [1, 2, 3, 4, 5]);
+    assert_eq!(routed[&7], [1, 2, 3, 4]);
 }
 
 #[test]

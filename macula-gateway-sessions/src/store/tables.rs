@@ -10,7 +10,7 @@
 //!   seen            session, packet         ──▶ nothing
 //!   done            session, ring slot      ──▶ count, message key
 //!   completed       session, source         ──▶ first and last position of each span
-//!   routed          ring slot               ──▶ the fields of a `RoutedRecord`; the table may be missing
+//!   routed          ring slot               ──▶ count, message key, source, position; the table may be missing
 //!   spill           session, offset         ──▶ queue entry and message: see `spill.rs`
 //! ```
 //!
@@ -53,7 +53,7 @@ pub(super) const SEEN: TableDefinition<'static, (u64, u16), ()> = TableDefinitio
 pub(super) const DONE: TableDefinition<'static, (u64, u16), (u64, u64)> = TableDefinition::new("done");
 pub(super) const COMPLETED: TableDefinition<'static, (u64, u64), Vec<(u64, u64)>> =
     TableDefinition::new("completed");
-pub(super) const ROUTED: TableDefinition<'static, u16, [u64; 5]> = TableDefinition::new("routed");
+pub(super) const ROUTED: TableDefinition<'static, u16, [u64; 4]> = TableDefinition::new("routed");
 const FORMAT: TableDefinition<'static, (), u64> = TableDefinition::new("format");
 const JOURNAL: TableDefinition<'static, (), u64> = TableDefinition::new("journal");
 
@@ -312,7 +312,7 @@ fn read_routed(database: &Database) -> Result<RoutedSlots, Error> {
     let mut slots = RoutedSlots::new();
     for row in table.iter()? {
         let (slot, record) = row?;
-        slots.insert(slot.value(), record.value().into());
+        slots.insert(slot.value(), record.value());
     }
     Ok(slots)
 }

@@ -639,7 +639,7 @@ impl Writer {
             writer.write_sessions(&rows, batch)?;
             writer.write_queues(&rows, batch)?;
             for (slot, record) in &batch.routed {
-                rows.open(ROUTED)?.insert(*slot, (*record).into())?;
+                rows.open(ROUTED)?.insert(*slot, *record)?;
             }
             let mut pages = Vec::new();
             for (session, changes) in &batch.spills {

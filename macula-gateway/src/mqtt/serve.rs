@@ -23,7 +23,6 @@ use macula_gateway_core::hash::hash;
 use macula_gateway_core::hub::Hub;
 use macula_gateway_core::message::{Origin, Routed};
 use macula_gateway_core::publish::{Outgoing, PublishFailure};
-use macula_gateway_core::resent::resent_id;
 use macula_gateway_core::session::{Attached, Next, SubscribeError};
 use macula_mqtt::QoS;
 use macula_mqtt::codec::{Fault, Frame, Reason, Version};
@@ -376,10 +375,6 @@ impl ClientConnection {
                     if !dup {
                         self.attached.note_content(packet_id, content);
                     }
-                }
-                if dup {
-                    let (_, stored) = self.hub.node.operator().proxy().outbox_start();
-                    payload = payload.or_id(&resent_id(stored));
                 }
                 let turn = self.attached.turn(&topic);
                 let session = self.attached.session();

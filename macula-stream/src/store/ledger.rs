@@ -55,8 +55,6 @@ pub(crate) struct Ledger {
     pub(super) unlogged: UnloggedEntries,
     /// Index of the last entry that was logged at once.
     pub(super) last_unheld: u64,
-    /// Index of the last entry of the earlier runs.
-    pub(crate) recovered_index: u64,
     pub(super) synced_queues: SyncedQueues,
     pub(super) limits: Limits,
     pub(crate) visibility: Arc<dyn Visibility>,
@@ -117,7 +115,6 @@ impl Ledger {
             synced_queues: SyncedQueues::recovered(&state),
             unlogged: UnloggedEntries::default(),
             last_unheld: state.last_index,
-            recovered_index: state.last_index,
             disk_bytes: state.log_files.values().map(|log_file| log_file.bytes).sum(),
             space: Space::default(),
             renames: Arc::default(),

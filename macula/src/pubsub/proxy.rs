@@ -314,11 +314,6 @@ impl Proxy<'_> {
         self.node.inner.core.durable.runs_received_by_proxy(publisher)
     }
 
-    /// Returns the run of this node's outbox, and the last sequence number that was on its disk at the start.
-    pub fn outbox_start(self) -> (u64, u64) {
-        self.node.inner.core.durable.outbox_start()
-    }
-
     /// Returns whether this node collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(self) -> bool {
         self.node.inner.core.durable.is_replacement(&self.node.realm())

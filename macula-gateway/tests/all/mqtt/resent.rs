@@ -1,10 +1,9 @@
-//! A message that is published again after a crash of its node is not repeated behind later ones, and equal messages are not lost.
+//! A message that is published again under its id after a crash is not repeated, and messages with equal content are not lost.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use macula::{Node, Publish};
-use macula_gateway_core::resent::resent_id;
 use tokio::time::{sleep, timeout};
 
 use super::deferred_writes::copy_directory;
@@ -18,8 +17,6 @@ enum Id {
     None,
     /// The message's number.
     Number,
-    /// The one that a gateway gives a message with the DUP flag.
-    Resent,
 }
 
 /// Publishes on the topics `n/NUMBER`.
@@ -29,7 +26,6 @@ async fn send(sensor: &Node, numbers: Range<u32>, id: Id) {
         let message = match id {
             Id::None => message,
             Id::Number => message.id(&number.to_string()),
-            Id::Resent => message.id(&resent_id(sensor.operator().proxy().outbox_start().1)),
         };
         sensor.publish_acknowledged(message, 10 * SECOND).await.unwrap();
     }
@@ -70,9 +66,9 @@ async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_a
         sites.mesh.crash(gateway).await;
         drop(lamp);
         sleep(MINUTE).await;
-        send(&sensor, 0..2, Id::None).await;
-        let sensor = send_and_forget(&sites, sensor, Id::None).await;
-        send(&sensor, resent.clone(), Id::Resent).await;
+        send(&sensor, 0..2, Id::Number).await;
+        let sensor = send_and_forget(&sites, sensor, Id::Number).await;
+        send(&sensor, resent.clone(), Id::Number).await;
 
         let gateway = sites.restart_first().await;
         let mut lamp = persistent("lamp").to(&gateway).await;
@@ -86,29 +82,27 @@ async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_a
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_owner_still_refuses_the_first_copy_of_a_resent_message() {
-    for (id, resent) in [(Id::None, Id::Resent), (Id::Number, Id::Number)] {
-        let sites = Sites::new(10_000);
-        let [gateway, replica] = sites.start().await;
-        let sensor = sites.mesh.node(sites.builder(2)).await;
-        drop(subscriber(&gateway, persistent("lamp")).await);
-        sleep(MINUTE).await;
-        sites.mesh.crash(gateway).await;
-        sleep(MINUTE).await;
-        send(&sensor, 0..2, id).await;
-        let sensor = send_and_forget(&sites, sensor, id).await;
-        sites.mesh.crash(replica).await;
-        send(&sensor, 2..5, resent).await;
-        let gateway = sites.restart_first().await;
-        let mut lamp = persistent("lamp").to(&gateway).await;
-        expect(&mut lamp, 0..5).await;
-        sleep(MINUTE).await;
+    let sites = Sites::new(10_000);
+    let [gateway, replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    drop(subscriber(&gateway, persistent("lamp")).await);
+    sleep(MINUTE).await;
+    sites.mesh.crash(gateway).await;
+    sleep(MINUTE).await;
+    send(&sensor, 0..2, Id::Number).await;
+    let sensor = send_and_forget(&sites, sensor, Id::Number).await;
+    sites.mesh.crash(replica).await;
+    send(&sensor, 2..5, Id::Number).await;
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    expect(&mut lamp, 0..5).await;
+    sleep(MINUTE).await;
 
-        sites.mesh.crash(gateway).await;
-        let gateway = sites.restart_first().await;
-        let mut lamp = persistent("lamp").to(&gateway).await;
-        let _replica = sites.mesh.gateway(sites.builder(1)).await;
-        expect_nothing(&mut lamp).await;
-    }
+    sites.mesh.crash(gateway).await;
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    let _replica = sites.mesh.gateway(sites.builder(1)).await;
+    expect_nothing(&mut lamp).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -157,34 +151,6 @@ async fn a_replica_deletes_a_forgotten_message_that_its_connected_owner_has_miss
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_returns_last_does_not_repeat_a_message_of_the_owners_own_client() {
-    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
-        let sites = Sites::new(10_000);
-        let [gateway, replica] = sites.start().await;
-        let mut lamp = subscriber(&gateway, persistent("lamp")).await;
-        let mut switch = clean("switch").to(&gateway).await;
-        sleep(MINUTE).await;
-        tokio::join!(publish(&mut switch, 0..2), expect(&mut lamp, 0..2));
-        drop(lamp);
-        sleep(3 * MINUTE).await;
-        copy_directory(&sites.data_dir(0), &sites.data_dir(3));
-        publish(&mut switch, 2..3).await;
-        sleep(MOMENT).await;
-        sites.mesh.network().crash(replica.node().node_id());
-        sites.mesh.crash(gateway).await;
-        sites.mesh.crash(replica).await;
-
-        let gateway = sites.mesh.gateway(sites.builder(3)).await;
-        let mut lamp = persistent("lamp").to(&gateway).await;
-        let mut switch = clean("switch").to(&gateway).await;
-        tokio::join!(resend(&mut switch, resent.clone()), expect(&mut lamp, resent));
-        let _replica = sites.mesh.gateway(sites.builder(1)).await;
-        expect(&mut lamp, late).await;
-        expect_nothing(&mut lamp).await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_message_whose_id_the_outbox_knows_is_not_delivered_again_after_a_restart() {
     let sites = Sites::new(10_000);
     let [gateway] = sites.start().await;
@@ -205,58 +171,33 @@ async fn a_message_whose_id_the_outbox_knows_is_not_delivered_again_after_a_rest
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_that_takes_over_at_once_discards_the_first_copy() {
+async fn forgotten_messages_arrive_although_a_later_one_has_the_same_content() {
     let sites = Sites::new(10_000);
-    let [gateway, replica] = sites.start().await;
+    let [gateway, _replica] = sites.start().await;
     let sensor = sites.mesh.node(sites.builder(2)).await;
-    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+    drop(subscriber(&gateway, persistent("lamp")).await);
     sleep(MINUTE).await;
-    tokio::join!(send(&sensor, 0..3, Id::None), expect(&mut lamp, 0..3));
-    sleep(10 * SECOND).await;
-    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
-    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
-    assert!(timeout(MOMENT, send(&sensor, 2..3, Id::None)).await.is_err());
-    let sensor = restart_from_copy(&sites, sensor).await;
-    sleep(MINUTE).await;
-    sites.mesh.network().heal_all();
-    sleep(MINUTE).await;
-    tokio::join!(send(&sensor, 2..5, Id::Resent), expect(&mut lamp, 2..5));
-    sleep(MOMENT).await;
-
     sites.mesh.crash(gateway).await;
-    expect_nothing(&mut persistent("lamp").to(&replica).await).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_resent_message_stands_for_one_forgotten_message_only() {
-    for (id, late) in [(Id::Resent, 2), (Id::None, 3)] {
-        let sites = Sites::new(10_000);
-        let [gateway, _replica] = sites.start().await;
-        let sensor = sites.mesh.node(sites.builder(2)).await;
-        drop(subscriber(&gateway, persistent("lamp")).await);
-        sleep(MINUTE).await;
-        sites.mesh.crash(gateway).await;
-        sleep(MINUTE).await;
-        send(&sensor, 0..1, Id::None).await;
-        copy_directory(&sites.data_dir(2), &sites.data_dir(3));
-        for _ in 0..3 {
-            send(&sensor, 1..2, Id::None).await;
-        }
-        let sensor = restart_from_copy(&sites, sensor).await;
-        send(&sensor, 1..2, id).await;
-
-        let gateway = sites.restart_first().await;
-        let mut lamp = persistent("lamp").to(&gateway).await;
-        expect(&mut lamp, 0..2).await;
-        for _ in 0..late {
-            expect(&mut lamp, 1..2).await;
-        }
-        expect_nothing(&mut lamp).await;
+    sleep(MINUTE).await;
+    send(&sensor, 0..1, Id::None).await;
+    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+    for _ in 0..3 {
+        send(&sensor, 1..2, Id::None).await;
     }
+    let sensor = restart_from_copy(&sites, sensor).await;
+    send(&sensor, 1..2, Id::None).await;
+
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    expect(&mut lamp, 0..2).await;
+    for _ in 0..3 {
+        expect(&mut lamp, 1..2).await;
+    }
+    expect_nothing(&mut lamp).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_resent_message_does_not_stand_for_an_equal_one_that_its_gateway_has_stored() {
+async fn a_message_with_the_dup_flag_does_not_replace_an_equal_one() {
     let sites = Sites::new(10_000);
     let [gateway, other] = sites.start().await;
     let _logger = subscriber(&other, persistent("logger")).await;
