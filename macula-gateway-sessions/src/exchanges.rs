@@ -16,7 +16,7 @@
 //! only for retransmissions, and [switches](Exchanges::switch_ids) to new ones with its first new message. If a client
 //! keeps reusing one identifier, a retransmission could be mistaken for an earlier message too. Each of its messages
 //! therefore gets a random id, which is stored and replicated before it is used. If the client also repeats its
-//! messages, that id does not survive a failover, since a duplicate is better than a loss.
+//! messages, or if the replica has restarted, that id does not survive a failover, since a duplicate is better than a loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub(super) struct Exchanges {
     ends: Ends,
     /// Whether the connection still uses the ids of an earlier one.
     is_inherited: bool,
-    /// Hashes of the latest messages with reused identifiers, until one of them is repeated.
+    /// Hashes of the latest messages, until one is repeated with a reused identifier.
     recent: Vec<u64>,
     /// The latest rejected messages. One may have been delivered, and is resent if its rejection was lost.
     rejected: Vec<Exchange>,
@@ -151,19 +151,25 @@ impl Exchanges {
 
     /// Records the `content` of a message that is not a retransmission. Returns whether the session's record has changed.
     pub(super) fn note_content(&mut self, packet: u16, content: u64) -> bool {
-        if self.ends.repeats || !self.ends.is_reused(packet) {
+        if self.ends.repeats {
             return false;
         }
-        self.ends.repeats = self.recent.contains(&content);
+        self.ends.repeats = self.recent.contains(&content) && self.ends.is_reused(packet);
         self.recent.insert(0, content);
         self.recent.truncate(RECENT_MAX);
         self.ends.repeats
     }
 
-    /// Discards the ids of unfinished messages if the client repeats both packet identifiers and messages. A replica that was
-    /// cut off cannot tell their retransmission from that of a later message.
-    pub(super) fn forget_reused(&mut self) {
-        if !self.ends.repeats {
+    /// Discards the ids of unfinished messages if the client may repeat both packet identifiers and messages. A replica that was
+    /// cut off cannot tell their retransmission from that of a later message. `is_outdated` means that it has restarted since it heard
+    /// from the owner. `fresh` must be random.
+    pub(super) fn forget_reused(&mut self, is_outdated: bool, fresh: u64) {
+        // Only the second message shows whether a client reuses identifiers.
+        if is_outdated && self.ends.runs.is_empty() {
+            self.ends = Ends { session: fresh.max(1), ..Ends::default() };
+            self.under_way.clear();
+        }
+        if !self.ends.repeats && !is_outdated {
             return;
         }
         let mut unfinished = std::mem::take(&mut self.ends.unfinished);

@@ -105,10 +105,36 @@ fn a_retransmission_at_an_outdated_replica_is_not_taken_for_an_earlier_message()
         owner.note_content(1, content);
         let mut replica = Exchanges::new(0);
         replica.restore([], owner.ends());
-        replica.forget_reused();
+        replica.forget_reused(false, 3);
         resent_at(replica.ends()) == original
     };
     assert_eq!([5, 6, 5, 7].map(&mut after_failover), [true, true, false, false]);
+}
+
+#[test]
+fn a_restarted_replica_keeps_only_the_ids_of_a_client_that_counts() {
+    for (packets, is_kept) in [(&[1][..], false), (&[1, 1], false), (&[1, 1, 1], false), (&[1, 2], true)] {
+        let mut owner = Exchanges::new(7);
+        let (last, earlier) = packets.split_last().unwrap();
+        earlier.iter().for_each(|packet| _ = owner.end(*packet));
+        owner.switch_ids(*last, false, 8);
+        let original = id(owner.begin(*last, false));
+        let mut replica = Exchanges::new(0);
+        replica.restore([], owner.ends());
+        replica.forget_reused(true, 9);
+        replica.attach();
+        replica.switch_ids(*last, true, 10);
+        assert_eq!(id(replica.begin(*last, true)) == original, is_kept, "{packets:?}");
+    }
+}
+
+#[test]
+fn the_first_message_counts_when_a_client_repeats_it() {
+    let mut exchanges = Exchanges::new(7);
+    assert!(!exchanges.note_content(1, 5));
+    assert!(!exchanges.note_content(2, 5));
+    exchanges.end(1);
+    assert!(exchanges.note_content(1, 5));
 }
 
 #[test]

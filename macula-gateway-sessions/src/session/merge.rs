@@ -129,7 +129,7 @@ impl SessionState {
         let has_home =
             claim.home.is_some() && latest.filter_map(|it| it.home).all(|home| asked.contains(&home));
         if !record.is_first_hand() && !has_home {
-            self.exchanges.forget_reused();
+            self.exchanges.forget_reused(record.is_copy && found[0].may_be_stale, rand::random());
         }
         let is_at_home = *is_own && record.is_first_hand();
         if !is_at_home {
@@ -157,7 +157,7 @@ impl SessionState {
     /// Turns a replica's queue into an owner's.
     pub(super) fn take_over(&mut self) {
         self.subscriptions.age();
-        self.exchanges.forget_reused();
+        self.exchanges.forget_reused(false, rand::random());
         let own = self.snapshot();
         self.refill(&[own], false);
         self.count_replica_drops();
