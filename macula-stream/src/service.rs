@@ -339,6 +339,11 @@ impl<T: Transport> Durable<T> {
         self.parts.context.store.ledger().runs_received_by_proxy(publisher)
     }
 
+    /// Returns the current [run](crate::OutboxPosition::run) of the outbox.
+    pub fn outbox_run(&self) -> u64 {
+        self.parts.context.store.ledger().run()
+    }
+
     /// Returns whether the proxy collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(&self, realm: &Realm) -> bool {
         self.parts.replacement.is_replacement(realm)

@@ -49,6 +49,8 @@ pub(crate) struct Queue {
     last_before_gap: Option<u64>,
     /// Number of handovers that may still bring older messages.
     pauses: u32,
+    /// Number of requests to replicas, during which nothing is sent.
+    pub(super) stops: u32,
 }
 
 /// The deliveries that are sent ahead of the others, or held back.
@@ -133,6 +135,7 @@ impl Queue {
             backlog: None,
             last_before_gap: None,
             pauses: 0,
+            stops: 0,
         }
     }
 
@@ -303,7 +306,7 @@ impl Queue {
     /// the in-flight window is full.
     pub(crate) fn next(&mut self, into: &mut Vec<Delivery>, max: usize) -> usize {
         let before = into.len();
-        while into.len() - before < max {
+        while self.stops == 0 && into.len() - before < max {
             let Some(delivery) = self.next_one() else { break };
             into.push(delivery);
         }

@@ -166,6 +166,7 @@ impl Session {
     /// Queues a message that matches one of the session's subscriptions.
     pub fn push(&self, recipient: &Recipient, incoming: Incoming, message: &Message) {
         let mut state = self.state.lock();
+        state.await_forgotten(recipient, &incoming);
         if !state.pending.own.is_empty() {
             let may_be_copy = incoming.message.position.is_some()
                 && message.publisher == state.replication.node().node_id();

@@ -411,7 +411,7 @@ impl SessionState {
     }
 
     /// Queues `all` together with the unsent deliveries, in [merged] order.
-    fn requeue(&mut self, mut all: Vec<Delivery>, template: &[u64]) {
+    pub(super) fn requeue(&mut self, mut all: Vec<Delivery>, template: &[u64]) {
         let mut unsent = self.queue.discard(is_movable);
         sort_by_number(&mut unsent);
         all.extend_from_slice(&unsent);
@@ -458,6 +458,10 @@ impl Sessions {
         let mut snapshot = match part {
             Part::Summary => self.summary(&session).await?,
             Part::Queue => session.state.lock().snapshot(),
+            Part::Publisher(id) => {
+                self.router().caught_up().await;
+                return Some(session.state.lock().messages_of(id));
+            }
             Part::Spill { before } => session.spill_page(before).await?,
         };
         let state = session.state.lock();

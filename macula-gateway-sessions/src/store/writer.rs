@@ -638,8 +638,9 @@ impl Writer {
             Self::write_subscriptions(&rows, batch)?;
             writer.write_sessions(&rows, batch)?;
             writer.write_queues(&rows, batch)?;
-            for (slot, record) in &batch.routed {
-                rows.open(ROUTED)?.insert(*slot, *record)?;
+            if !batch.routed.is_empty() {
+                let mut routed = rows.open(ROUTED)?;
+                batch.routed.iter().try_for_each(|(slot, record)| routed.insert(*slot, *record).map(drop))?;
             }
             let mut pages = Vec::new();
             for (session, changes) in &batch.spills {

@@ -314,6 +314,11 @@ impl Proxy<'_> {
         self.node.inner.core.durable.runs_received_by_proxy(publisher)
     }
 
+    /// Returns the current run of this node's outbox.
+    pub fn outbox_run(self) -> u64 {
+        self.node.inner.core.durable.outbox_run()
+    }
+
     /// Returns whether this node collects messages for the clients of a board that it replaces, or may be about to.
     pub fn is_replacement(self) -> bool {
         self.node.inner.core.durable.is_replacement(&self.node.realm())

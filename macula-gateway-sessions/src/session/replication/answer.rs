@@ -76,8 +76,9 @@ pub(super) async fn answer(node: Node, sessions: Sessions, call: Call) -> Result
             }
             send(&replication.node, &call, snapshot).await?;
         }
-        Request::Copy { of, is_summary } => {
-            let part = if is_summary { Part::Summary } else { Part::Queue };
+        Request::Copy { of, is_summary, publisher } => {
+            let part =
+                if is_summary { Part::Summary } else { publisher.map_or(Part::Queue, Part::Publisher) };
             send(&replication.node, &call, export(&sessions, &gateway, &of, part).await).await?;
         }
         Request::Spill { of, before } => {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use macula::gateway::SESSIONS_PROCEDURE;
 use macula::rpc::CallError;
 use macula::tasks::TaskSet;
@@ -59,8 +60,9 @@ impl Replication {
     ) -> Result<Option<Snapshot>, Unanswered> {
         let of = WireName::from(name);
         let request = match part {
-            Part::Summary => Request::Copy { of, is_summary: true },
-            Part::Queue => Request::Copy { of, is_summary: false },
+            Part::Summary => Request::Copy { of, is_summary: true, publisher: None },
+            Part::Queue => Request::Copy { of, is_summary: false, publisher: None },
+            Part::Publisher(id) => Request::Copy { of, is_summary: false, publisher: Some(id) },
             Part::Spill { before } => Request::Spill { of, before },
         };
         ask(&self.0.node, holder, &request).await
@@ -176,12 +178,9 @@ impl Replication {
         queued
     }
 
-    /// Takes a session over from the other gateways, because its client has connected here. Returns their
-    /// ids and snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
-    ///
-    /// `is_known` means that this gateway has the session.
-    pub(crate) async fn find(&self, name: &SessionName, is_known: bool) -> (Vec<(NodeId, Snapshot)>, bool) {
-        let mut begun = Instant::now();
+    /// Waits for the first lookup of the other gateways. Returns whether it has found them all, or `None` if the node is offline.
+    async fn discovered(&self) -> Option<bool> {
+        let deadline = Instant::now() + FIND_TIMEOUT;
         let mut discovered = self.0.has_discovered.subscribe();
         let operator = self.0.node.operator();
         let arrives_within =
@@ -190,15 +189,28 @@ impl Replication {
         let has_arrived = arrives_within(JOIN_TIMEOUT).await
             || (self.0.node.members().iter().filter(|it| !self.is_foreign(&it.id())).count() > 1
                 && arrives_within(FIND_TIMEOUT).await);
-        if !has_arrived {
-            return (Vec::new(), false);
-        }
+        has_arrived.then_some(())?;
         // Before the join, a scope may have members that this gateway has never met.
         let has_joined = self.0.node.arrived().now_or_never().is_some();
-        let has_discovered =
-            timeout_at(begun + FIND_TIMEOUT, discovered.wait_for(|has_discovered| *has_discovered))
-                .await
-                .is_ok();
+        Some(timeout_at(deadline, discovered.wait_for(|it| *it)).await.is_ok() && has_joined)
+    }
+
+    /// Fetches a part of a session from each replica that answers promptly.
+    pub(crate) async fn fetch_from_replicas(&self, name: &SessionName, part: Part) -> Vec<Snapshot> {
+        self.discovered().await;
+        let mut peers = self.0.peers.lock().clone();
+        peers.retain(|_, peer| peer.is_responding());
+        let answers = join_all(peers.into_keys().map(|id| timeout(PEER_TIMEOUT, self.fetch(id, name, part))));
+        answers.await.into_iter().filter_map(|answer| answer.ok()?.ok()?).collect()
+    }
+
+    /// Takes a session over from the other gateways, because its client has connected here. Returns their
+    /// ids and snapshots, and whether all gateways have answered. Those that have not pass their messages on later.
+    ///
+    /// `is_known` means that this gateway has the session.
+    pub(crate) async fn find(&self, name: &SessionName, is_known: bool) -> (Vec<(NodeId, Snapshot)>, bool) {
+        let mut begun = Instant::now();
+        let Some(knows_all) = self.discovered().await else { return (Vec::new(), false) };
         let mut unanswered = BTreeSet::new();
         let mut gateways = self.0.gateways.subscribe();
         let live = gateways.borrow_and_update().clone();
@@ -250,10 +262,7 @@ impl Replication {
             unanswered.iter().for_each(|id| lapses.unanswered(id, self.uptime()));
             lapses.has_absent()
         });
-        (
-            found,
-            has_joined && has_discovered && has_located == Some(true) && unanswered.is_empty() && !has_absent,
-        )
+        (found, knows_all && has_located == Some(true) && unanswered.is_empty() && !has_absent)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Messages between gateways. They are JSON, so that later releases can add fields.
 
+use macula::NodeId;
 use macula::pubsub::durable::Span;
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +87,9 @@ pub(super) enum Request {
         /// Whether to send a summary in place of the queue. Older releases ignore this.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_summary: bool,
+        /// The publisher whose queued messages are wanted, whether or not the receiver has to forward them. Older releases ignore this.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        publisher: Option<NodeId>,
     },
     /// Requests the messages on disk that precede an offset, newest first.
     Spill {

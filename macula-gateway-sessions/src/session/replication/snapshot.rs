@@ -91,6 +91,8 @@ pub(crate) type Numbered = (u64, u64, bool);
 pub(crate) enum Part {
     Summary,
     Queue,
+    /// The messages of one publisher in the queue.
+    Publisher(macula::NodeId),
     /// The page of messages on disk that precedes an offset.
     Spill {
         before: SpillOffset,

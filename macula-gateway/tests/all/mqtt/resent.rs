@@ -1,7 +1,6 @@
-//! A message that is published again under its id after a crash is not repeated, and messages with equal content are not lost.
+//! A message that its publisher has forgotten in a crash keeps its place, and is not repeated if it is resent under its id.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use macula::{Node, Publish};
 use tokio::time::{sleep, timeout};
@@ -9,8 +8,6 @@ use tokio::time::{sleep, timeout};
 use super::deferred_writes::copy_directory;
 use super::outages::{MINUTE, SECOND, Sites, clean, expect, expect_nothing, persistent, publish, subscriber};
 use super::probe::{Probe, block, text};
-
-const MOMENT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 enum Id {
@@ -55,9 +52,10 @@ async fn restart_from_copy(sites: &Sites, sensor: Node) -> Node {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_and_sent_again() {
-    // A forgotten message that is not resent has to arrive after all.
-    for (resent, late) in [(2..5, 0..0), (3..5, 2..3)] {
+async fn a_forgotten_message_that_only_a_replica_has_precedes_its_successors() {
+    for (id, resent, expected) in
+        [(Id::Number, 2..5, [0..2, 2..5]), (Id::None, 2..5, [0..3, 2..5]), (Id::None, 3..5, [0..3, 3..5])]
+    {
         let sites = Sites::new(10_000);
         let [gateway, _replica] = sites.start().await;
         let sensor = sites.mesh.node(sites.builder(2)).await;
@@ -66,13 +64,13 @@ async fn a_replica_does_not_pass_on_a_message_that_its_publisher_has_forgotten_a
         sites.mesh.crash(gateway).await;
         drop(lamp);
         sleep(MINUTE).await;
-        send(&sensor, 0..2, Id::Number).await;
-        let sensor = send_and_forget(&sites, sensor, Id::Number).await;
-        send(&sensor, resent.clone(), Id::Number).await;
+        send(&sensor, 0..2, id).await;
+        let sensor = send_and_forget(&sites, sensor, id).await;
+        send(&sensor, resent, id).await;
 
         let gateway = sites.restart_first().await;
         let mut lamp = persistent("lamp").to(&gateway).await;
-        for numbers in [0..2, resent, late] {
+        for numbers in expected {
             expect(&mut lamp, numbers).await;
         }
         let further = timeout(MINUTE, lamp.bytes()).await;
@@ -127,27 +125,54 @@ async fn a_restarted_owner_refuses_the_second_copy_of_a_message_with_an_id() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_replica_deletes_a_forgotten_message_that_its_connected_owner_has_missed() {
-    let sites = Sites::new(10_000);
-    let [gateway, replica] = sites.start().await;
-    let sensor = sites.mesh.node(sites.builder(2)).await;
-    let mut lamp = subscriber(&gateway, persistent("lamp")).await;
-    sleep(MINUTE).await;
-    tokio::join!(send(&sensor, 0..3, Id::None), expect(&mut lamp, 0..3));
-    sleep(10 * SECOND).await;
-    copy_directory(&sites.data_dir(2), &sites.data_dir(3));
-    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
-    assert!(timeout(MOMENT, send(&sensor, 2..3, Id::None)).await.is_err());
-    let sensor = restart_from_copy(&sites, sensor).await;
-    // The old connection has to time out, or the network would deliver its frames.
-    sleep(MINUTE).await;
-    sites.mesh.network().heal_all();
-    sleep(MINUTE).await;
-    tokio::join!(send(&sensor, 2..5, Id::None), expect(&mut lamp, 2..5));
-    expect_nothing(&mut lamp).await;
+async fn a_connected_client_gets_a_forgotten_message_before_its_successors_or_never() {
+    for (is_replica_slow, expected) in [(false, 3..6), (true, 4..6)] {
+        let sites = Sites::new(10_000);
+        let [gateway, replica] = sites.start().await;
+        let network = sites.mesh.network();
+        let sensor = sites.mesh.node(sites.builder(2)).await;
+        let mut lamp = subscriber(&gateway, persistent("lamp")).await;
+        sleep(MINUTE).await;
+        tokio::join!(send(&sensor, 0..3, Id::None), expect(&mut lamp, 0..3));
+        sleep(10 * SECOND).await;
+        copy_directory(&sites.data_dir(2), &sites.data_dir(3));
+        network.partition(sensor.node_id(), gateway.node().node_id());
+        send(&sensor, 3..4, Id::None).await;
+        let sensor = restart_from_copy(&sites, sensor).await;
+        // The old connection has to time out, or the network would deliver its frames.
+        sleep(MINUTE).await;
+        network.heal_all();
+        sleep(MINUTE).await;
+        if is_replica_slow {
+            network.partition(replica.node().node_id(), gateway.node().node_id());
+        }
+        tokio::join!(send(&sensor, 4..6, Id::None), expect(&mut lamp, expected));
+        network.heal_all();
+        assert!(timeout(MINUTE, lamp.bytes()).await.is_err());
 
+        sites.mesh.crash(gateway).await;
+        expect_nothing(&mut persistent("lamp").to(&replica).await).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_the_owner_has_forgotten_itself_precedes_its_successors() {
+    let sites = Sites::new(10_000);
+    let [gateway, _replica] = sites.start().await;
+    drop(subscriber(&gateway, persistent("lamp")).await);
+    sleep(MINUTE).await;
+    send(gateway.node(), 0..2, Id::None).await;
+    sleep(MINUTE).await;
+    copy_directory(&sites.data_dir(0), &sites.data_dir(3));
+    send(gateway.node(), 2..4, Id::None).await;
     sites.mesh.crash(gateway).await;
-    expect_nothing(&mut persistent("lamp").to(&replica).await).await;
+
+    let gateway = sites.mesh.gateway(sites.builder(3)).await;
+    send(gateway.node(), 2..5, Id::None).await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    expect(&mut lamp, 0..4).await;
+    expect(&mut lamp, 2..5).await;
+    expect_nothing(&mut lamp).await;
 }
 
 #[tokio::test(start_paused = true)]
