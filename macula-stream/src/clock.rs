@@ -95,13 +95,13 @@ impl PeerClocks {
 }
 
 impl MessageClock {
-    pub(crate) fn load(timer: Arc<dyn Clock>, config: &DurableConfig, ledger: &Ledger) -> Self {
+    pub(crate) fn load(timer: Arc<dyn Clock>, config: &DurableConfig, stored: &[u8], run: u64) -> Self {
         let wall = config.wall_clock.clone();
         let sites = config.visibility.clone();
         let scope = config.scope.clone();
         let trust = wall.as_ref().map_or(ClockTrust::Likely, |wall| wall.trust());
         let now = read(&*timer, wall.as_deref());
-        let timeline = Timeline::new(ledger.timeline(), ledger.run(), now, trust);
+        let timeline = Timeline::new(stored, run, now, trust);
         let peers = PeerClocks {
             wall_lead: difference(now.wall, now.timer),
             was_trusted: timeline.reference(now.timer).is_some(),
@@ -184,10 +184,15 @@ impl MessageClock {
         if peers.witness == Some(peer) {
             timeline.reconsider(clock);
         }
-        if !timeline.is_confirmed() {
-            peers.witness = Some(peer);
-        }
+        let was_confirmed = timeline.is_confirmed();
         timeline.compare(clock);
+        if !was_confirmed {
+            peers.witness = Some(peer);
+            if timeline.is_confirmed() {
+                // A reading's delay may have cancelled a difference. The changed lead makes the streams compare again.
+                peers.record(peer, clock.without_delay());
+            }
+        }
     }
 
     /// Like [`compare`](Self::compare), but a node that goes by the clock of another connected peer continues to do so. A board
@@ -273,4 +278,24 @@ impl MessageClock {
 fn read(timer: &dyn Clock, wall: Option<&dyn WallClock>) -> Reading {
     let timer = timer.unix();
     Reading { timer, wall: wall.map_or(timer, WallClock::now) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_digest_that_seems_to_settle_a_dispute_causes_another_comparison() {
+        let timer: Arc<dyn Clock> =
+            Arc::new(macula_transport::TokioClock::starting_at(UnixMillis(PLAUSIBLE_MIN)));
+        let clock = MessageClock::load(timer.clone(), &DurableConfig::default(), &[], 1);
+        let server = NodeId::from_bytes([1; 32]);
+        let reply = || clock.compare(server, clock.read_reply(timer.unix().0 + 8_000, Duration::ZERO));
+        reply();
+        let lead = clock.lead_of(&server);
+        clock.observe(server, clock.read_digest(timer.unix().0));
+        assert_ne!(clock.lead_of(&server), lead);
+        reply();
+        assert!(clock.now().is_uncertain);
+    }
 }

@@ -98,7 +98,10 @@ impl<T: Transport> Durable<T> {
         let store = Arc::new(Store::open(disk, limits, metrics.clone())?);
         store.ledger().follow_prefix(transport.local().id, config.scope.as_deref());
         store.ledger().visibility = config.visibility.clone();
-        let message_clock = MessageClock::load(clock.clone(), &config, &store.ledger());
+        let message_clock = {
+            let ledger = store.ledger();
+            MessageClock::load(clock.clone(), &config, ledger.timeline(), ledger.run())
+        };
         let unrouted = Arc::new(Unrouted::load(&store.ledger(), &config, is_volatile));
         let context = Arc::new(DeliveryContext {
             me: transport.local().id,

@@ -331,6 +331,11 @@ impl PeerClock {
         (self.low, self.high)
     }
 
+    /// Assumes that the reading has arrived promptly.
+    pub(crate) fn without_delay(self) -> Self {
+        Self { high: self.high.min(self.low.saturating_add(TOLERANCE_MS / 2)), ..self }
+    }
+
     /// Returns whether a time was still in the peer's future.
     const fn is_before(self, time: UnixMillis) -> bool {
         difference(time, self.read_at) > self.high.saturating_sub(self.low).saturating_add(TOLERANCE_MS)
@@ -338,9 +343,8 @@ impl PeerClock {
 
     /// Returns whether the clocks agree without the assumption of a long delay.
     fn confirms(self, period: Period) -> bool {
-        let prompt = Self { high: self.high.min(self.low.saturating_add(TOLERANCE_MS / 2)), ..self };
         // A correction that was taken from a stale reading matches it, but proves nothing.
-        prompt.agrees_with(period) && !(self.is_stale && period.correction == self.low)
+        self.without_delay().agrees_with(period) && !(self.is_stale && period.correction == self.low)
     }
 
     fn date(self, timer: UnixMillis) -> PublicationTime {
