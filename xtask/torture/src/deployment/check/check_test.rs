@@ -140,6 +140,45 @@ fn an_expired_message_may_come_back_only_after_a_set_clock_and_with_its_successo
 }
 
 #[test]
+fn an_expired_message_may_come_back_from_a_backup_under_a_wrong_clock() {
+    let mut history = history(Role::Hub, SHOP, Topic::Alert);
+    let deliveries = &mut history.clients[CONSUMER].deliveries;
+    (deliveries[0].at, deliveries[1].at) = (at(160), at(130));
+    deliveries.reverse();
+    let mut is_reordered = |faults: &[_]| violations(&mut history, faults).contains(&Order);
+    let clock = || (SHOP, Condition::WrongClock, 140..170);
+    let restore = |backup| (SHOP, Condition::Restored(at(backup)), 145..150);
+    assert!(!is_reordered(&[clock(), restore(120)]));
+    assert!(is_reordered(&[clock(), restore(135)]));
+    assert!(is_reordered(&[restore(120)]));
+    assert!(is_reordered(&[clock()]));
+}
+
+#[test]
+fn a_will_stays_only_if_its_gateway_has_lost_its_data_while_out_of_reach() {
+    let mut history = history(Role::Backend, SERVER, Topic::Status);
+    history.places.push(Place { site: SHOP, number: 1, has_clock: true });
+    history.messages.push(Message {
+        sent: vec![at(101)],
+        acknowledged: Some(at(101)),
+        ..Message::new(SENSOR, SHOP, Topic::Status, 1)
+    });
+    history.messages[..2].iter_mut().for_each(|it| it.is_will = true);
+    let connections = &mut history.clients[SENSOR].connections;
+    connections[0].period.end = at(100);
+    connections[0].ending = Some(Ending::Closed);
+    connections.push(Connection::opened(at(101)));
+    history.retained.insert(SHOP, [("meter/status".to_owned(), 0)].into());
+    let partner = history.partner(SHOP).unwrap();
+    let mut is_wrong = |faults: &[_]| violations(&mut history, faults).contains(&Retained);
+    let apart = || (SHOP, Condition::UnsetClock, 90..130);
+    assert!(!is_wrong(&[apart(), (partner, Condition::Destroyed, 120..130)]));
+    assert!(is_wrong(&[apart(), (partner, Condition::Destroyed, 200..210)]));
+    assert!(is_wrong(&[(partner, Condition::Destroyed, 120..130)]));
+    assert!(is_wrong(&[apart()]));
+}
+
+#[test]
 fn a_full_disk_does_not_excuse_reordering() {
     let mut history = history(Role::Backend, SERVER, Topic::Reading);
     history.clients[CONSUMER].deliveries.reverse();
@@ -234,6 +273,11 @@ fn a_will_may_overtake_only_while_the_gateways_of_its_site_are_apart() {
     assert_eq!(violations(&mut history, &[(partner, Condition::UnsetClock, 90..130)]), []);
     assert_eq!(violations(&mut history, &[(partner, Condition::UnsetClock, 10..30)]), [Order]);
     assert_eq!(violations(&mut history, &[(VAN, Condition::UnsetClock, 90..130)]), [Order]);
+    history.clients[SENSOR].connections[0].period.end = at(115);
+    let mut is_reordered =
+        |apart| violations(&mut history, &[(partner, Condition::UnsetClock, apart)]).contains(&Order);
+    assert!(!is_reordered(110..130));
+    assert!(is_reordered(120..130));
 }
 
 #[test]

@@ -328,8 +328,8 @@ fn check_will(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     }
 }
 
-/// Returns whether a message that a set clock may have expired has come back with a crashed gateway's repetitions, of which
-/// `newest` follows it.
+/// Returns whether a message that may have expired has come back, and `newest` follows it. That takes a wrong clock, and a crashed
+/// gateway's repetitions or a backup that has the message.
 fn has_outlived_expiry(
     history: &History,
     client: &ClientRecord,
@@ -339,10 +339,14 @@ fn has_outlived_expiry(
     let message = &history.messages[delivery.message];
     let of_newest = || client.deliveries.iter().filter(|it| it.message == newest && !it.is_replay);
     of_newest().next().is_some_and(|first| {
-        message.topic.expires()
-            && history.is_age_unknown(client, message, first.at)
-            && history.had(client.host, first.at..delivery.at, |it| it == Condition::Crashed)
-            && of_newest().any(|it| it.at > first.at && it.at >= delivery.at)
+        let since_then = |is_meant: &dyn Fn(Condition) -> bool| history.had(client.host, first.at..delivery.at, is_meant);
+        let is_repeated = history.is_age_unknown(client, message, first.at)
+            && since_then(&|it| it == Condition::Crashed)
+            && of_newest().any(|it| it.at > first.at && it.at >= delivery.at);
+        let is_restored = first.at > message.sent[0] + LIFETIME - PROCESSING_TIME
+            && history.is_age_unknown(client, message, delivery.at)
+            && since_then(&|it| matches!(it, Condition::Restored(backup) if (message.sent[0]..first.at).contains(&backup)));
+        message.topic.expires() && (is_repeated || is_restored)
     })
 }
 
@@ -369,7 +373,9 @@ fn check_order(
     if history.messages[*newest].is_will && message.sent.len() > 1 {
         // The client has resent it on its next connection.
     } else if history.messages[*newest].is_will
-        && history.is_apart_from_partner(history.origin(message), message.sent[0])
+        && [message.sent[0], history.connection_of(&history.messages[*newest]).period.end]
+            .into_iter()
+            .any(|at| at < Duration::MAX && history.is_apart_from_partner(history.origin(message), at))
     {
         findings.excuse(
             "a will from a gateway that could not reach the client's (docs/reference/failures.md#order)",
@@ -378,7 +384,7 @@ fn check_order(
         findings.excuse("a resent message whose first copy had expired (docs/reference/failures.md#order)");
     } else if has_outlived_expiry(history, client, delivery, *newest) {
         findings.excuse(
-            "a message that a set clock had expired, after a crash (docs/reference/failures.md#order)",
+            "an expired message that a wrong clock has brought back (docs/reference/failures.md#order)",
         );
     } else if !is_subscription_known(history, client, message) {
         findings.excuse("a backlog from before the subscription (docs/reference/failures.md#restored-nodes)");

@@ -54,12 +54,25 @@ fn possible_values(history: &History, site: SiteIndex, topic: Topic) -> Vec<Opti
             continue;
         }
         if is_safe(history, message) {
-            values.clear();
+            values.retain(|it| it.is_some_and(|it| may_stay(history, &history.messages[it], message)));
         }
         values.push((!message.clears).then_some(index));
     }
     values.extend(will.map(Some));
     values
+}
+
+/// Returns whether a site's other board may have published a `will` after a `status`, and lost its data before it could hear of that
+/// (docs/reference/failures.md#wills).
+fn may_stay(history: &History, will: &Message, status: &Message) -> bool {
+    let origin = history.origin(will);
+    let Some(partner) = history.partner(origin).filter(|_| will.is_will) else { return false };
+    let ended = history.connection_of(will).period.end;
+    history.during(partner, status.sent[0]..Duration::MAX).any(|it| {
+        it.condition.loses_disk()
+            && it.period.start > status.sent[0]
+            && history.stay_apart(origin, ended.min(status.sent[0])..it.period.start)
+    })
 }
 
 /// Returns whether a value was acknowledged, and a disk has had it ever since
