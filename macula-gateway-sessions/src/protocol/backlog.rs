@@ -79,14 +79,6 @@ impl SessionBacklog {
         self.subscribed.keys().next().copied().filter(|_| self.subscribed.len() == 1)
     }
 
-    /// Returns whether a message is the first of its publisher's run for one of the session's subscriptions.
-    pub(crate) fn begins_run(&self, position: &Position) -> bool {
-        let is_first = |series: &SeriesLink| series.distance == 0;
-        // The topic's series is followed by those of patterns, which the session does not record if it gets only a part.
-        position.series.iter().any(|series| is_first(series) && self.subscribed.contains_key(&series.id))
-            || (position.series.len() > 1 && position.series.iter().all(is_first))
-    }
-
     /// Gives a message a position if it has none. It needs one on disk, and on other gateways.
     pub(crate) fn identify(&mut self, message: &mut Arc<Routed>) -> bool {
         let is_anonymous = message.position.is_none();

@@ -49,8 +49,6 @@ pub(crate) struct Queue {
     last_before_gap: Option<u64>,
     /// Number of handovers that may still bring older messages.
     pauses: u32,
-    /// Number of requests to replicas, during which nothing is sent.
-    pub(super) stops: u32,
 }
 
 /// The deliveries that are sent ahead of the others, or held back.
@@ -64,6 +62,8 @@ struct OutOfTurn {
     unwritten: BTreeSet<u64>,
     /// Deliveries held back until a replica has acknowledged their delivery number.
     unreplicated: BTreeSet<u64>,
+    /// The places after which deliveries wait for an answer of the replicas, in ascending order.
+    stops: VecDeque<u64>,
 }
 
 impl Empty for OutOfTurn {
@@ -72,6 +72,7 @@ impl Empty for OutOfTurn {
         again: VecDeque::new(),
         unwritten: BTreeSet::new(),
         unreplicated: BTreeSet::new(),
+        stops: VecDeque::new(),
     };
 }
 
@@ -135,7 +136,6 @@ impl Queue {
             backlog: None,
             last_before_gap: None,
             pauses: 0,
-            stops: 0,
         }
     }
 
@@ -306,7 +306,7 @@ impl Queue {
     /// the in-flight window is full.
     pub(crate) fn next(&mut self, into: &mut Vec<Delivery>, max: usize) -> usize {
         let before = into.len();
-        while self.stops == 0 && into.len() - before < max {
+        while into.len() - before < max {
             let Some(delivery) = self.next_one() else { break };
             into.push(delivery);
         }
@@ -332,7 +332,10 @@ impl Queue {
             let (_, delivery) = self.out_of_turn.first.pop_front()?;
             return Some(self.give(delivery, false));
         }
-        let reliable = self.reliable.front().filter(|(_, delivery)| self.may_give(delivery.number));
+        let reliable = self
+            .reliable
+            .front()
+            .filter(|(place, it)| self.precedes_stops(*place) && self.may_give(it.number));
         let is_reliable_next = match (reliable, self.plain.front()) {
             (Some((reliable, _)), Some((plain, _))) => reliable < plain,
             (reliable, _) => reliable.is_some(),
@@ -345,9 +348,25 @@ impl Queue {
     }
 
     fn next_plain(&mut self) -> Option<Delivery> {
+        self.plain.front().filter(|(place, _)| self.precedes_stops(*place))?;
         let (_, delivery) = self.plain.pop_front()?;
         self.occupancy.remove(&delivery);
         Some(delivery)
+    }
+
+    fn precedes_stops(&self, place: u64) -> bool {
+        self.out_of_turn.stops.front().is_none_or(|stop| place <= *stop)
+    }
+
+    /// Holds back all later deliveries, until the result is passed to [`remove_stop`](Self::remove_stop).
+    pub(super) fn add_stop(&mut self) -> u64 {
+        self.out_of_turn.stops.push_back(self.last_place);
+        self.last_place
+    }
+
+    pub(super) fn remove_stop(&mut self, stop: u64) {
+        let stops = &mut self.out_of_turn.stops;
+        stops.iter().position(|it| *it == stop).and_then(|at| stops.remove(at));
     }
 
     /// Returns whether the delivery with this number may be sent now.
@@ -489,7 +508,11 @@ impl Queue {
         let waiting = waiting.map(|delivery| SavedDelivery { delivery, is_received: false });
         let mut all: Vec<SavedDelivery> = unacknowledged.chain(waiting).collect();
         all.sort_by_key(|saved| saved.delivery.number);
+        let stops = std::mem::take(&mut self.out_of_turn.stops);
         self.out_of_turn = LazyBox::new();
+        if !stops.is_empty() {
+            self.out_of_turn.stops = stops;
+        }
         all.iter().for_each(|saved| self.forget(&saved.delivery));
         self.in_flight = 0;
         all

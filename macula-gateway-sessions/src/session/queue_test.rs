@@ -36,6 +36,22 @@ fn ordinary_deliveries_allocate_nothing_out_of_turn() {
     assert!(queue.out_of_turn.allocated().is_none());
 }
 
+#[test]
+fn a_stop_holds_back_only_later_deliveries() {
+    let mut queue = Queue::new(LIMITS, Occupancy::default());
+    queue.push(incoming(0, QoS::AtLeastOnce));
+    let stops = [(1, QoS::AtMostOnce), (2, QoS::AtLeastOnce)].map(|(n, qos)| {
+        let stop = queue.add_stop();
+        queue.push(incoming(n, qos));
+        stop
+    });
+    for stop in stops {
+        assert_eq!(queue.next(&mut Vec::new(), 3), 1);
+        queue.remove_stop(stop);
+    }
+    assert_eq!(queue.next(&mut Vec::new(), 3), 1);
+}
+
 /// One step of a generated scenario.
 #[derive(Debug, Clone, Copy)]
 enum Step {

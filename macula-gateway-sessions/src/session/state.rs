@@ -15,6 +15,7 @@ use macula_gateway_clients::publish::Will;
 use macula_gateway_clients::quota::Charge;
 use macula_gateway_clients::users::{Credential, Rights};
 use macula_mqtt::QoS;
+use macula_proto::SmallMap;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::activity::{ActiveNames, TrackedMutex};
@@ -87,6 +88,8 @@ pub(super) struct SessionState {
     pub(super) has_started_clean: bool,
     /// Whether an earlier run has stored the session.
     pub(super) is_restored: bool,
+    /// The run of each publisher's last message, by a prefix of its id. Only kept while there are replicas.
+    pub(super) publisher_runs: SmallMap<u64, u64>,
 }
 
 /// Items that wait for the client or another gateway. Most sessions never have any.
@@ -159,6 +162,7 @@ impl Session {
             is_slow: false,
             has_started_clean: false,
             is_restored: false,
+            publisher_runs: SmallMap::default(),
         };
         Arc::new_cyclic(|me| Self { id, name, state: TrackedMutex::new(state(me), active) })
     }

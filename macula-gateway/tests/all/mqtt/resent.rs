@@ -244,3 +244,47 @@ async fn a_message_with_the_dup_flag_does_not_replace_an_equal_one() {
     expect(&mut lamp, 0..1).await;
     expect_nothing(&mut lamp).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_session_fetches_forgotten_messages_although_the_next_run_begins_with_another_session() {
+    let sites = Sites::new(10_000);
+    let [gateway, _replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    let mut logger = subscriber(&gateway, persistent("logger")).await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    for filter in ["n/2/#", "n/3/#"] {
+        assert_eq!(lamp.try_subscribe(filter).await, 1);
+    }
+    sleep(MINUTE).await;
+    tokio::join!(send(&sensor, 0..1, Id::None), expect(&mut logger, 0..1));
+    sleep(10 * SECOND).await;
+    sites.mesh.network().partition(sensor.node_id(), gateway.node().node_id());
+    let sensor = send_and_forget(&sites, sensor, Id::None).await;
+    sleep(MINUTE).await;
+    sites.mesh.network().heal_all();
+    sleep(MINUTE).await;
+    send(&sensor, 1..2, Id::None).await;
+    tokio::join!(send(&sensor, 3..4, Id::None), expect(&mut lamp, 2..4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_the_restarted_owner_has_no_record_of_precedes_its_successors() {
+    let sites = Sites::new(10_000);
+    let [gateway, _replica] = sites.start().await;
+    let sensor = sites.mesh.node(sites.builder(2)).await;
+    drop(subscriber(&gateway, persistent("lamp")).await);
+    sleep(MINUTE).await;
+    let files = ["gateway.redb", "gateway.redb.journal"].map(|name| sites.data_dir(0).join(name));
+    let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
+    send(&sensor, 0..1, Id::None).await;
+    sleep(MINUTE).await;
+    sites.mesh.crash(gateway).await;
+    for (content, file) in stored {
+        std::fs::write(file, content).unwrap();
+    }
+
+    let gateway = sites.restart_first().await;
+    let mut lamp = persistent("lamp").to(&gateway).await;
+    tokio::join!(send(&sensor, 1..2, Id::None), expect(&mut lamp, 0..2));
+    expect_nothing(&mut lamp).await;
+}
