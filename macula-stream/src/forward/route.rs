@@ -173,8 +173,13 @@ impl Route {
 
     /// Returns whether a predecessor's backlog must reach the subscription first, because its messages are older.
     pub(super) fn must_wait(&self, context: &DeliveryContext, ledger: &Ledger) -> bool {
+        // The backlogs of a site's boards overlap, and a later board may have been further behind.
+        let rank = |id: ReaderId| {
+            let proxy = ledger.reader(id).filter(|it| it.destination.definition.is_proxy());
+            (proxy.map(|it| it.progress.cursor.index), id)
+        };
         ledger.readers().any(|(id, reader)| {
-            (self.open.predecessor == 0 || id < self.reader)
+            (self.open.predecessor == 0 || rank(id) < rank(self.reader))
                 && reader.destination.is_closed
                 && reader.destination.target() == Some((self.node, self.open.subscription))
                 && !reader.is_drained()

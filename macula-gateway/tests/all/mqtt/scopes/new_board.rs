@@ -556,3 +556,30 @@ async fn commands_wait_for_each_of_several_marked_boards() {
         assert_eq!(received(&mut valve).await, commands(0..3));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_backlogs_of_two_replaced_boards_begin_with_the_older_commands() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let first = settled(board(&world, &lan, "first").ticket(&ticket(&server, &lan).await)).await;
+    let mut valve = subscriber(&first, persistent("valve"), "valve/set").await;
+    let second = board(&world, &lan, "second").listen("192.168.1.4:4000");
+    let second = settled(second.ticket(&ticket(&server, &lan).await)).await;
+    sleep(MINUTE).await;
+    let old = [&first, &second].map(|it| it.node().node_id());
+    stop(second, &lan).await;
+    send_commands(&server, 0..2).await;
+    assert_eq!(received(&mut valve).await, commands(0..2));
+    drop(valve);
+    stop(first, &lan).await;
+    send_commands(&server, 2..4).await;
+
+    let new = new_board(&world, &server, &lan).await;
+    sleep(30 * SECOND).await;
+    let operator = server.node().operator();
+    for id in old {
+        operator.replace_site(id, new.node().node_id()).await.unwrap();
+    }
+    let mut valve = subscriber(&new, persistent("valve"), "valve/set").await;
+    assert_eq!(received(&mut valve).await, commands(0..4));
+}
