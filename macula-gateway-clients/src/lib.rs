@@ -23,6 +23,7 @@ mod failures;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
 pub mod hash;
+pub mod lazy_box;
 pub mod message;
 pub mod metrics;
 pub mod namespace;

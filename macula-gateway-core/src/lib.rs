@@ -19,9 +19,9 @@ pub mod statistics;
 pub mod websocket;
 
 pub use macula_gateway_clients::{
-    GatewayError, UsersError, UsersFile, client, client_log, clock, connection, error, hash, message,
-    metrics, namespace, offers, properties, publish, quota, state_usage, users,
+    GatewayError, UsersError, UsersFile, client, client_log, clock, connection, error, hash, lazy_box,
+    message, metrics, namespace, offers, properties, publish, quota, state_usage, users,
 };
-pub use macula_gateway_sessions::{bugs, delivery, exchanges, lazy_box, protocol, session};
+pub use macula_gateway_sessions::{bugs, delivery, exchanges, protocol, session};
 #[cfg(feature = "testing")]
 pub use macula_gateway_sessions::{drops, fuzzing};

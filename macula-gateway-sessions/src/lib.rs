@@ -21,7 +21,6 @@ pub mod exchanges;
 mod failures;
 #[cfg(feature = "testing")]
 pub mod fuzzing;
-pub mod lazy_box;
 mod legacy;
 pub mod protocol;
 mod router;

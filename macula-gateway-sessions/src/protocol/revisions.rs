@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use macula_gateway_clients::lazy_box::Empty;
 use serde::{Deserialize, Serialize};
 
 use crate::bugs::SessionBug;
-use crate::lazy_box::Empty;
 
 /// Number of authors above which those without a current subscription are forgotten.
 const AUTHORS_MAX: usize = 8;

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 
 use macula::Name;
 use macula::pubsub::{DeferredValue, Pattern};
+use macula_gateway_clients::lazy_box::Empty;
 
 use super::subscriptions::Subscriptions;
 use crate::delivery::Subscription;
-use crate::lazy_box::Empty;
 
 /// A session's retained values that remain to be loaded.
 #[derive(Default)]

@@ -2,10 +2,10 @@
 
 use macula::Node;
 use macula::pubsub::durable::{DropReason, LossJournal, Span};
+use macula_gateway_clients::lazy_box::{Empty, LazyBox};
 
 use super::stored::Stored;
 use crate::delivery::SessionName;
-use crate::lazy_box::{Empty, LazyBox};
 use crate::protocol::{Completed, LostMessages, Reporter, Runs, uncovered};
 use crate::store::SavedSession;
 

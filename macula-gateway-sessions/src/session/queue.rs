@@ -12,12 +12,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use macula::pubsub::Pattern;
+use macula_gateway_clients::lazy_box::{Empty, LazyBox};
 use macula_gateway_clients::message::Routed;
 use macula_mqtt::QoS;
 
 use super::occupancy::Occupancy;
 use crate::delivery::{Delivery, Incoming, PACKETS};
-use crate::lazy_box::{Empty, LazyBox};
 use crate::protocol::{Done, Holdings, SessionBacklog};
 use crate::store::SavedDelivery;
 

@@ -19,12 +19,12 @@ mod driver;
 
 use std::ops::Range;
 
+use macula_gateway_clients::lazy_box::{Empty, LazyBox};
 use macula_gateway_clients::quota::Charge;
 
 use super::queue::Queue;
 use super::stored::Stored;
 use crate::delivery::Incoming;
-use crate::lazy_box::{Empty, LazyBox};
 use crate::store::{Receipt, SessionWriter, SpillEntry, SpillOffset};
 
 /// The part of a session's queue that is only on disk.

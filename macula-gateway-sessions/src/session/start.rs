@@ -14,10 +14,10 @@ use std::time::Duration;
 use macula::pubsub::Pattern;
 use macula::pubsub::durable::OutboxPosition;
 use macula::{Message, Name};
+use macula_gateway_clients::lazy_box::Empty;
 use tokio::time::Instant;
 
 use crate::delivery::Incoming;
-use crate::lazy_box::Empty;
 
 /// How long a live message can lag behind its retained value. Publishers store the value before sending the message.
 const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(60);

@@ -158,11 +158,12 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-clients/src`, in the form of [`FACADE`].
-const CLIENTS: [&str; 21] = [
+const CLIENTS: [&str; 22] = [
     "sys",
     "clock",
     "pace",
     "hash",
+    "lazy_box",
     "namespace",
     "fuzzing",
     "quota",
@@ -183,11 +184,10 @@ const CLIENTS: [&str; 21] = [
 ];
 
 /// The modules of `macula-gateway-sessions/src`.
-const SESSIONS: [&str; 12] = [
+const SESSIONS: [&str; 11] = [
     "fuzzing",
     "bugs",
     "drops",
-    "lazy_box",
     "protocol",
     "legacy",
     "exchanges",

@@ -7,9 +7,9 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use macula::pubsub::Headers;
 use macula::pubsub::proxy::expiry::{self, EXPIRES};
 use macula_gateway_clients::clock;
+use macula_gateway_clients::lazy_box::Empty as _;
 use serde::{Deserialize, Serialize};
 
-use crate::lazy_box::Empty as _;
 use crate::legacy::{self, LegacyShortfall};
 use crate::protocol::{Completed, Holdings, LostMessages, Shortfall};
 use crate::session::queue::Queue;

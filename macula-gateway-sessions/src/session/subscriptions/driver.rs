@@ -6,11 +6,11 @@ use std::sync::Arc;
 use macula::authorization::{Principal, Right};
 use macula::pubsub::durable::SeriesLink;
 use macula_gateway_clients::clock::unix_millis;
+use macula_gateway_clients::lazy_box::LazyBox;
 use macula_gateway_clients::namespace::Namespace;
 
 use super::{Changes, Provenance, Subscribed};
 use crate::delivery::{Place, Subscription};
-use crate::lazy_box::LazyBox;
 use crate::protocol::Revision;
 use crate::router::Interest;
 use crate::session::replication::{Note, WireName};

@@ -10,7 +10,7 @@ use std::ops::{Deref, DerefMut};
 pub struct LazyBox<T>(Option<Box<T>>);
 
 /// A type with a shared instance of its default value.
-pub(crate) trait Empty: Default + 'static {
+pub trait Empty: Default + 'static {
     const EMPTY: &'static Self;
 }
 
