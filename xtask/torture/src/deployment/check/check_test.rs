@@ -236,6 +236,26 @@ fn only_a_server_that_distrusts_its_clock_excuses_the_wrong_time_of_a_site() {
 }
 
 #[test]
+fn only_a_board_without_a_clock_takes_the_wrong_time_of_its_partner() {
+    let mut history = history(Role::Archive, SERVER, Topic::Reading);
+    history.clients[CONSUMER].deliveries[0].time = Some(StatedTime { seconds: 500.0, is_uncertain: false });
+    history.places.push(Place { site: SHOP, number: 1, has_clock: true });
+    let partner = history.partner(SHOP).unwrap();
+    for (wrong, has_clock, expected) in
+        [(partner, false, &[][..]), (partner, true, &[Time]), (VAN, false, &[Time])]
+    {
+        history.clock_errors = vec![(SERVER, -900.0), (wrong, 400.0)];
+        history.places[SHOP].has_clock = has_clock;
+        let faults = [
+            (SERVER, Condition::Stopped, 50..60),
+            (SERVER, Condition::WrongClock, 55..120),
+            (wrong, Condition::WrongClock, 50..120),
+        ];
+        assert_eq!(violations(&mut history, &faults), expected);
+    }
+}
+
+#[test]
 fn a_message_expires_neither_early_nor_late() {
     let mut history = history(Role::Backend, SERVER, Topic::Alert);
     let clock = [(SHOP, Condition::WrongClock, 50..150)];

@@ -78,9 +78,12 @@ fn check_time(findings: &mut Findings<'_>, client: &ClientRecord, delivery: &Del
     let is_servers_time = history.clock_errors.iter().any(|(host, error)| {
         (history.places[*host].site == CLOUD || is_server_in_doubt) && is_off_by(*error)
     });
-    let is_sites_time = history.places[origin].has_clock
-        && was_wrong(origin)
-        && history.clock_errors.iter().any(|(host, error)| *host == origin && is_off_by(*error));
+    // A board without a clock goes by that of its site's other board.
+    let source = if history.places[origin].has_clock { Some(origin) } else { history.partner(origin) };
+    let is_sites_time = history
+        .clock_errors
+        .iter()
+        .any(|(host, error)| Some(*host) == source && misleads(*host) && is_off_by(*error));
     match (time.is_uncertain, is_off_by(0.0)) {
         (false, true) => {}
         (true, _) if may_be_uncertain => {
