@@ -161,6 +161,7 @@ impl Replication {
         members.instances.retain(|id, _| *id != me && !self.is_foreign(id) && has_met(id));
         let is_lookup_due = roster.update(&members);
         let callers = std::mem::take(&mut *self.0.unknown_callers.lock());
+        roster.await_joins(&callers, &instances);
         let is_unlisted = |id| members.instances.contains_key(id) && !roster.listed().contains_key(id);
         let mut has_found = true;
         // In a fleet, a caller's tag is awaited instead, since a lookup would return the gateways of all sites.
@@ -206,12 +207,12 @@ impl Replication {
             && !instances.keys().any(|id| reachability(id) == Some(Reachability::Public));
         let can_detect_failure =
             |owner: &NodeId| !is_cut_off || self.0.ranking.lock().are_neighbours(owner, &me);
-        let duty = |owner: &NodeId| match Duty::of(instances.contains_key(owner), self.rank(owner), REPLICAS)
-        {
+        let has_new_contact = roster.has_new_contact(self.0.contacts.lock().unrelated());
+        let is_alive = |owner: &NodeId| instances.contains_key(owner) || roster.joining.contains_key(owner);
+        let duty = |owner: &NodeId| match Duty::of(is_alive(owner), self.rank(owner), REPLICAS) {
             Duty::Succeed if !can_detect_failure(owner) => Duty::Replicate,
             duty => duty,
         };
-        let has_new_contact = roster.has_new_contact(self.0.contacts.lock().unrelated());
         if !is_leaving {
             sessions.review_owners(duty, has_new_contact);
         }

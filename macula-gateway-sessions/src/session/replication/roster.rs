@@ -7,6 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula::NodeId;
 use macula_proto::sort::CollectTree as _;
+use tokio::time::{Duration, Instant};
+
+/// Time within which the membership learns of a node that has called.
+const JOIN_DELAY: Duration = Duration::from_secs(5);
 
 /// The other live members.
 pub(super) struct Members {
@@ -23,6 +27,8 @@ pub(super) struct Roster {
     listed: BTreeMap<NodeId, u64>,
     /// Those of them that were not [unrelated](super::contacts) at the last check.
     contacts: BTreeMap<NodeId, u64>,
+    /// When each node last called that is not known as a member yet.
+    pub(super) joining: BTreeMap<NodeId, Instant>,
 }
 
 impl Roster {
@@ -51,6 +57,12 @@ impl Roster {
             contacts.map(|(id, instance)| (*id, *instance)).collect_tree(),
         );
         self.contacts.iter().any(|(id, instance)| before.get(id) != Some(instance))
+    }
+
+    /// Records `callers`, whose notes may precede the news that they have joined.
+    pub(super) fn await_joins(&mut self, callers: &BTreeSet<NodeId>, members: &BTreeMap<NodeId, u64>) {
+        self.joining.extend(callers.iter().map(|id| (*id, Instant::now())));
+        self.joining.retain(|id, called_at| !members.contains_key(id) && called_at.elapsed() < JOIN_DELAY);
     }
 
     /// Lists the live members among `gateways`.

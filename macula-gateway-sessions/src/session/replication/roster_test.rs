@@ -37,3 +37,16 @@ fn a_member_without_the_tag_is_looked_up_until_it_is_listed() {
     roster.confirm([OTHER], &member(1, None));
     assert!(!roster.update(&member(1, None)) && roster.update(&member(2, None)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_is_joining_until_it_is_a_member_or_has_been_silent() {
+    for (members, silence) in [([(OTHER, 1)].into(), Duration::ZERO), (BTreeMap::new(), JOIN_DELAY)] {
+        let mut roster = Roster::default();
+        roster.await_joins(&[OTHER].into(), &BTreeMap::new());
+        roster.await_joins(&BTreeSet::new(), &BTreeMap::new());
+        assert!(roster.joining.contains_key(&OTHER));
+        tokio::time::advance(silence).await;
+        roster.await_joins(&BTreeSet::new(), &members);
+        assert!(roster.joining.is_empty());
+    }
+}
