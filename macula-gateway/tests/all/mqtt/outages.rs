@@ -56,19 +56,27 @@ impl Sites {
         (gateway, worker, sensor)
     }
 
+    /// Reads the first gateway's session store, and returns a function that writes it back.
+    pub(super) fn save_store(&self) -> impl FnOnce() + use<> {
+        let files = ["gateway.redb", "gateway.redb.journal"].map(|name| self.data_dir(0).join(name));
+        let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
+        move || {
+            for (content, file) in stored {
+                std::fs::write(file, content).unwrap();
+            }
+        }
+    }
+
     /// Stops the first gateway as a power cut would: it publishes no will for `device`, and its session store stays
     /// as it was while the device was connected.
     async fn cut_power(&self, gateway: TestGateway, mut device: Probe) {
         sleep(SECOND).await;
-        let files = ["gateway.redb", "gateway.redb.journal"].map(|name| self.data_dir(0).join(name));
-        let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
+        let restore_store = self.save_store();
         device.send(0xE0, &[]).await;
         self.mesh.network().crash(gateway.node().node_id());
         sleep(SECOND).await;
         self.mesh.crash(gateway).await;
-        for (content, file) in stored {
-            std::fs::write(file, content).unwrap();
-        }
+        restore_store();
     }
 
     /// Returns a lone gateway that has just restarted after losing power while a device [`with_status`] was connected.

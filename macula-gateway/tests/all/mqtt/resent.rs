@@ -274,14 +274,11 @@ async fn a_message_that_the_restarted_owner_has_no_record_of_precedes_its_succes
     let sensor = sites.mesh.node(sites.builder(2)).await;
     drop(subscriber(&gateway, persistent("lamp")).await);
     sleep(MINUTE).await;
-    let files = ["gateway.redb", "gateway.redb.journal"].map(|name| sites.data_dir(0).join(name));
-    let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
+    let restore_store = sites.save_store();
     send(&sensor, 0..1, Id::None).await;
     sleep(MINUTE).await;
     sites.mesh.crash(gateway).await;
-    for (content, file) in stored {
-        std::fs::write(file, content).unwrap();
-    }
+    restore_store();
 
     let gateway = sites.restart_first().await;
     let mut lamp = persistent("lamp").to(&gateway).await;
