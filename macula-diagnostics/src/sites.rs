@@ -3,3 +3,4 @@
 pub mod encoding;
 pub mod roster;
 pub mod schedule;
+pub mod state;

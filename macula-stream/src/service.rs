@@ -323,7 +323,7 @@ impl<T: Transport> Durable<T> {
         self.parts.unclaimed.claims_granted().await;
     }
 
-    /// Counts the messages that the proxy has collected for a replaced board's clients, and to which none has subscribed.
+    /// Counts the commands that the proxy has collected for a replaced board's clients, and to which none has subscribed.
     ///
     /// # Errors
     /// [`DurableError::Storage`] if the disk fails.

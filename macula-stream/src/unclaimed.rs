@@ -158,14 +158,14 @@ impl UnclaimedQueues {
         let _ = self.collection_secs.try_update(Relaxed, Relaxed, |left| left.checked_sub(secs));
     }
 
-    /// Counts the messages on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.
+    /// Counts the commands on `topics` for which a [collection](collect) had no room as lost, unless a client has subscribed to them.
     pub(crate) fn count_uncollected(&self, ledger: &mut Ledger, queue: ReaderId, topics: &[Name]) {
         let Some(claims) = ledger.reader(queue).and_then(Reader::collection).filter(|_| !topics.is_empty())
         else {
             return;
         };
-        let is_claimed = matcher(&self.claimed_patterns(claims));
-        let lost = topics.iter().filter(|topic| !is_claimed(topic)).count();
+        let is_awaited = self.awaited_commands(claims);
+        let lost = topics.iter().filter(|topic| is_awaited(topic)).count();
         ledger.count_dropped(queue, lost as u64, DropReason::Full);
     }
 
@@ -175,21 +175,23 @@ impl UnclaimedQueues {
             || self.context.matcher.boundary.0.is_some() && !collected_patterns(ledger, realm).is_empty()
     }
 
-    /// Returns the patterns to which clients have subscribed since a collection began, or before that and without a claim.
-    fn claimed_patterns(&self, claims: &Claims) -> Vec<String> {
+    /// Returns a function that selects the imported topics to which no client has subscribed yet. A collection also has the site's
+    /// own readings and reports, for which the old board may never have had a client.
+    fn awaited_commands(&self, claims: &Claims) -> impl Fn(&Name) -> bool + use<> {
         let mut patterns = [claims.granted.as_slice(), &claims.requested].concat();
         patterns.extend(self.client_patterns.lock().iter().map(Pattern::to_string));
-        patterns
+        let is_claimed = matcher(&patterns);
+        let scope = self.context.matcher.boundary.0.clone();
+        move |topic| !is_claimed(topic) && scope.as_ref().is_none_or(|it| it.may_enter(it.realm(), topic))
     }
 
-    /// Counts the [collected](collect) messages to which no client has subscribed.
+    /// Counts the [collected](collect) commands to which no client has subscribed.
     pub(crate) async fn count_collected(&self, realm: &Realm) -> Result<u64, DurableError> {
-        let (queue, patterns) = {
+        let (queue, is_awaited) = {
             let ledger = self.context.store.ledger();
             let Some((queue, claims)) = collection(&ledger, realm) else { return Ok(0) };
-            (queue, self.claimed_patterns(claims))
+            (queue, self.awaited_commands(claims))
         };
-        let is_claimed = matcher(&patterns);
         self.context.store.sync().await?;
         let mut position = Position::front(queue);
         // A backlog that was copied and then moved has arrived twice.
@@ -200,7 +202,7 @@ impl UnclaimedQueues {
                 return Ok(positions.len() as u64);
             }
             for entry in entries {
-                if Content::decode(&entry.message).is_some_and(|content| !is_claimed(&content.topic)) {
+                if Content::decode(&entry.message).is_some_and(|content| is_awaited(&content.topic)) {
                     positions.insert(entry.origin.as_ref().map(|origin| (origin.run, origin.sequence)));
                 }
             }

@@ -223,8 +223,7 @@ impl Node {
         node.resume_trial();
         node.enrol_in_background();
         renaming::spawn(&node);
-        node.start_reporting();
-        node.start_monitoring();
+        node.start_fleet_tasks();
         node
     }
 

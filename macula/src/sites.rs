@@ -1,7 +1,7 @@
 //! The list of sites: every enrolled node until it is retired, whether or not it is a member at the moment.
 //!
 //! Start with [`Operator::sites`] and [`Operator::retire_site`]. The list is derived from the certificates, which every
-//! member has, and from each node's own memory of the membership. A site sends nothing for it until it is asked.
+//! member has, and from each node's own memory of the membership. A running site sends nothing for it until it is asked.
 //!
 //! In a mesh without an authority nobody enrols, so a node is listed only while the membership remembers it.
 
@@ -13,12 +13,12 @@ mod retire;
 mod undelivered;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::IpAddr;
 
 use macula_diagnostics::sites::roster::Entry;
 pub use macula_diagnostics::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
 pub use macula_diagnostics::sites::schedule::CUT_OFF_SITES_MIN;
+pub use macula_diagnostics::sites::state::SiteState;
 use macula_membership::{MemberState, Tags};
 use macula_proto::{NodeId, UnixMillis};
 use macula_stream::Backlog;
@@ -72,51 +72,16 @@ impl Site {
     }
 }
 
-/// The state of a [`Site`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
-pub enum SiteState {
-    /// The node is a member.
-    Alive,
-    /// The node has stopped answering, and has not been declared dead yet.
-    Suspect,
-    /// The node has been declared dead, or has not appeared since this node started.
-    Missing,
-    /// The node was stopped in order, or has left the mesh.
-    Left,
-    /// The node's certificate is revoked, but it has not been retired.
-    Revoked,
-}
-
-impl SiteState {
-    /// Returns the state in lower case, such as `missing`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Alive => "alive",
-            Self::Suspect => "suspect",
-            Self::Missing => "missing",
-            Self::Left => "left",
-            Self::Revoked => "revoked",
-        }
-    }
-
-    /// Returns whether the state is `Alive` or `Suspect`.
-    pub const fn is_present(self) -> bool {
-        matches!(self, Self::Alive | Self::Suspect)
-    }
-}
-
-impl fmt::Display for SiteState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
-
 impl crate::Node {
     /// Connects the layers of a new node to this module.
     pub(crate) fn serve_sites(&self) {
         query::answer_site_queries(self);
         retire::order_replacements(self);
+    }
+
+    pub(crate) fn start_fleet_tasks(&self) {
+        reporting::start(self);
+        monitor::start(self);
     }
 }
 

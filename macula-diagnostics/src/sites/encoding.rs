@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use macula_proto::{Clock as _, NodeId, SystemClock, wire};
+use prost::Message as _;
 
 use super::roster::{BacklogSize, Sighting, SiteHealth, SiteReport};
 
@@ -30,6 +31,20 @@ pub fn report_from_wire(told: wire::SiteTold) -> SiteReport {
         quiet_secs: told.quiet_secs,
         session_messages: told.session_messages,
     }
+}
+
+/// Encodes the payload of a stopping site's query, which is never empty.
+#[doc(hidden)]
+pub fn outbox_to_wire(outbox: BacklogSize) -> Bytes {
+    let told =
+        wire::SiteTold { outbox_messages: outbox.messages, outbox_bytes: outbox.bytes, ..Default::default() };
+    told.encode_length_delimited_to_vec().into()
+}
+
+#[doc(hidden)]
+pub fn outbox_from_wire(payload: &[u8]) -> Option<BacklogSize> {
+    let told = wire::SiteTold::decode_length_delimited(payload).ok()?;
+    Some(BacklogSize { messages: told.outbox_messages, bytes: told.outbox_bytes })
 }
 
 #[doc(hidden)]
@@ -75,6 +90,13 @@ fn is_word(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_outbox_differs_from_an_ordinary_query() {
+        let empty = BacklogSize::default();
+        assert_eq!(outbox_from_wire(&outbox_to_wire(empty)), Some(empty));
+        assert_eq!(outbox_from_wire(&[]), None);
+    }
 
     #[test]
     fn a_report_keeps_only_a_bounded_number_of_printable_names() {

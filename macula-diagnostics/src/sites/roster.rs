@@ -321,6 +321,13 @@ impl Roster {
         }
     }
 
+    /// Updates the outbox in a node's last report, if it has one.
+    pub fn set_outbox(&mut self, id: &NodeId, outbox: BacklogSize) {
+        if let Some(report) = self.entries.get_mut(id).and_then(|entry| entry.report.as_mut()) {
+            report.outbox = outbox;
+        }
+    }
+
     /// Returns the boards of a node. The caller has to [mark](Self::mark_unsaved) a change.
     pub fn succession_mut(&mut self, id: NodeId) -> Option<&mut Succession> {
         entry(&mut self.entries, id).map(|entry| &mut entry.succession)

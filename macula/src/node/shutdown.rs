@@ -66,6 +66,7 @@ pub(crate) async fn shutdown(node: &Node) {
         .stage("hand over state", node.operator().config().state.handover_timeout + STAGE_TIMEOUT, async {
             tokio::join!(node.hand_over_state(), node.drain_outbox());
         })
+        .stage("report outbox", STAGE_TIMEOUT, node.report_final_outbox())
         .stage("leave", STAGE_TIMEOUT, async {
             inner.groups.say_goodbye();
             inner.discovery.announce_leave().await;

@@ -295,7 +295,7 @@ impl Proxy<'_> {
         self.node.inner.core.durable.claims_granted().await;
     }
 
-    /// Counts the messages that this node has collected for a replaced board's clients, and to which none has subscribed.
+    /// Counts the commands that this node has collected for a replaced board's clients, and to which none has subscribed.
     ///
     /// # Errors
     /// [`Error::Durable`] if the disk fails.

@@ -52,12 +52,10 @@ impl Operator<'_> {
     }
 }
 
-impl Node {
-    pub(crate) fn start_monitoring(&self) {
-        if self.operator().config().fleet.monitor {
-            for task in [boxed(follow_members(self.downgrade())), boxed(follow_reports(self.downgrade()))] {
-                self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(task)));
-            }
+pub(super) fn start(node: &Node) {
+    if node.operator().config().fleet.monitor {
+        for task in [boxed(follow_members(node.downgrade())), boxed(follow_reports(node.downgrade()))] {
+            node.inner.runtime.spawn(boxed(node.closed().run_until_cancelled_owned(task)));
         }
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula_diagnostics::sites::encoding::{report_from_wire, sighting_from_wire, sighting_to_wire, words};
+use macula_diagnostics::sites::encoding::{
+    outbox_from_wire, outbox_to_wire, report_from_wire, sighting_from_wire, sighting_to_wire, words,
+};
 use macula_diagnostics::sites::roster::{Roster, Sighting};
 use macula_files::sys::DiskSpace;
 use macula_proto::erase::boxed;
@@ -25,6 +27,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for all sites together.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Time for which a stopping site waits for a server to take its last report.
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of absent nodes in one query.
 const ABSENT_MAX: usize = 256;
@@ -101,7 +106,7 @@ pub(super) async fn ask(
 ) -> Result<(), SiteQueryError> {
     let keeper = &node.inner.sites;
     let _permit = keeper.queries.acquire().await;
-    let told = timeout(QUERY_TIMEOUT, request(node, site, absent)).await;
+    let told = timeout(QUERY_TIMEOUT, request(node, site, absent, Bytes::new())).await;
     let mut told = told.unwrap_or(Err(SiteQueryError::NoAnswer))?;
     let mut roster = keeper.roster();
     if told.is_refused {
@@ -117,9 +122,31 @@ pub(super) async fn ask(
     Ok(())
 }
 
-async fn request(node: &Node, site: NodeId, absent: &[NodeId]) -> Result<wire::SiteTold, SiteQueryError> {
+impl Node {
+    /// Tells the servers the size of a stopping site's outbox, so that they know what a replacement of its board would lose.
+    pub(crate) async fn report_final_outbox(&self) {
+        let operator = self.operator();
+        if operator.scope().is_none() || !operator.config().fleet.report || operator.proxy().is_restarting() {
+            return;
+        }
+        let outbox = outbox_to_wire(own_outbox(self));
+        let mut servers = self.inner.trust_store.key_holders();
+        servers.retain(|id| *id != self.node_id() && self.inner.core.membership.is_member(id));
+        servers.retain(|id| operator.authorize(*id, AdminRequest::SiteStatus).is_ok());
+        for id in servers {
+            let _ = timeout(FINAL_REPORT_TIMEOUT, request(self, id, &[], outbox.clone())).await;
+        }
+    }
+}
+
+async fn request(
+    node: &Node,
+    site: NodeId,
+    absent: &[NodeId],
+    own_outbox: Bytes,
+) -> Result<wire::SiteTold, SiteQueryError> {
     let absent = absent.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
-    let frame = Frame::new(FrameKind::SITE_ASK, &wire::SiteAsk { absent }, Bytes::new());
+    let frame = Frame::new(FrameKind::SITE_ASK, &wire::SiteAsk { absent }, own_outbox);
     let opened = node.inner.core.transport.stream(site, frame.expect("the ids fit in a header")).await;
     let (mut tx, mut rx) = opened.map_err(|_| SiteQueryError::NoAnswer)?;
     // If the peer has stopped reading, `recv` reports the reason.
@@ -160,6 +187,11 @@ fn answer(node: &Node, from: NodeId, first: &Frame) -> Result<wire::SiteTold, Re
     if !node.inner.core.traces.admit(from) {
         return Err(ResetCode::OVERLOADED);
     }
+    if let Some(outbox) = outbox_from_wire(first.payload()) {
+        node.inner.sites.roster().set_outbox(&from, outbox);
+        // A site that is stopping has no use for an answer.
+        return Ok(wire::SiteTold::default());
+    }
     if node.operator().authorize(from, AdminRequest::SiteStatus).is_err() {
         return Ok(wire::SiteTold { is_refused: true, ..Default::default() });
     }
@@ -176,6 +208,16 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
     report_from_wire(own_status(node))
 }
 
+fn own_outbox(node: &Node) -> BacklogSize {
+    let mut outbox = BacklogSize::default();
+    for backlog in node.operator().backlogs() {
+        if !backlog.is_local || backlog.name.starts_with(macula_stream::UNROUTED_QUEUE) {
+            add_backlog(&mut outbox, &backlog);
+        }
+    }
+    outbox
+}
+
 /// Returns this node's status. It has no topics and no free text, because without a policy every member may ask for it.
 fn own_status(node: &Node) -> wire::SiteTold {
     let operator = node.operator();
@@ -186,12 +228,7 @@ fn own_status(node: &Node) -> wire::SiteTold {
         _ => SiteHealth::Unhealthy,
     };
     let failed = checked.checks.iter().filter(|check| check.verdict != Verdict::Ok);
-    let mut outbox = BacklogSize::default();
-    for backlog in operator.backlogs() {
-        if !backlog.is_local || backlog.name.starts_with(macula_stream::UNROUTED_QUEUE) {
-            add_backlog(&mut outbox, &backlog);
-        }
-    }
+    let outbox = own_outbox(node);
     let is_failing = |status: &PluginStatus| status.error.is_some() || status.failing.is_some();
     let plugins = operator.plugins().map(|host| host.statuses()).unwrap_or_default();
     let clients = operator.gateway().map(|gateway| gateway.clients()).unwrap_or_default();

@@ -52,18 +52,15 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The topic level that takes the place of a scope's name for a node without one.
 const UNSCOPED: &str = "$server";
 
-impl Node {
-    pub(crate) fn start_reporting(&self) {
-        if self.operator().config().fleet.report {
-            let audit = boxed(publish_audit_trail(self.downgrade(), self.operator().events()));
-            let health = boxed(publish_health(self.downgrade()));
-            let operator = self.operator();
-            let difference =
-                operator.data_dir().and_then(|it| ConfigDifference::find(it, &operator.config()));
-            let config = boxed(publish_config(self.downgrade(), difference));
-            for task in [audit, health, config] {
-                self.inner.runtime.spawn(boxed(self.closed().run_until_cancelled_owned(task)));
-            }
+pub(super) fn start(node: &Node) {
+    if node.operator().config().fleet.report {
+        let audit = boxed(publish_audit_trail(node.downgrade(), node.operator().events()));
+        let health = boxed(publish_health(node.downgrade()));
+        let operator = node.operator();
+        let difference = operator.data_dir().and_then(|it| ConfigDifference::find(it, &operator.config()));
+        let config = boxed(publish_config(node.downgrade(), difference));
+        for task in [audit, health, config] {
+            node.inner.runtime.spawn(boxed(node.closed().run_until_cancelled_owned(task)));
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use macula::NodeId;
 use macula::gateway::HandoverStep;
-use macula::mesh::BoardDecision;
+use macula::mesh::{BoardDecision, Invite};
+use macula::pubsub::SubscribeOptions;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 
 use super::values::ticket;
@@ -510,6 +511,66 @@ async fn a_second_replacement_counts_the_commands_that_no_device_has_claimed() {
     stop(second, &lan).await;
     replace(&server, id, &new_board(&world, &server, &lan).await).await;
     assert_eq!(lost(&server), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_replacement_does_not_count_readings_as_lost_commands() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let first = working_board(&world, &server, &lan).await;
+    let id = first.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    stop(first, &lan).await;
+    let second = start(board(&world, &lan, "second").ticket(&ticket(&server, &lan).await)).await;
+    sleep(10 * SECOND).await;
+    publish(&second, 0, &["z/door open", "local/hum 3"]).await;
+    replace(&server, id, &second).await;
+
+    let id = second.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    stop(second, &lan).await;
+    let third = new_board(&world, &server, &lan).await;
+    replace(&server, id, &third).await;
+    assert_eq!(received(&mut persistent("valve").to(&third).await).await, commands(0..2));
+    assert_eq!((lost(&server), warnings(&server).await), (0, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_of_a_stopped_board_is_reported_as_it_was_at_the_stop() {
+    for is_delivered in [true, false] {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = board(&world, &lan, "old").set("fleet.report", "true");
+        let old = settled(old.ticket(&ticket(&server, &lan).await)).await;
+        let id = old.node().node_id();
+        let office_lan = world.lan(2);
+        let office = || world.unscoped(&office_lan, "office");
+        office_lan.set_as_default(&tokio::runtime::Handle::current());
+        let invitation = server.node().operator().mesh().invite(Invite::new()).await.unwrap();
+        let reader = settled(office().ticket(&invitation.to_string())).await;
+        let options = SubscribeOptions::default().durable("archive").unwrap();
+        drop(reader.node().subscribe_durable(reader.node().realm(), "sites.van.z.*", options).await.unwrap());
+        sleep(10 * SECOND).await;
+        stop(reader, &office_lan).await;
+
+        // The board's last answer is the opposite of what it leaves behind.
+        if is_delivered {
+            publish(&old, 0, &["z/door open"]).await;
+        }
+        server.node().operator().sites().await.unwrap();
+        let _reader = match is_delivered {
+            true => Some(settled(office()).await),
+            false => None,
+        };
+        publish(&old, 0, &["z/door shut"]).await;
+        mark(&server, id).await;
+        stop(old, &lan).await;
+        replace(&server, id, &new_board(&world, &server, &lan).await).await;
+        let warnings = warnings(&server).await;
+        assert_eq!(warnings.concat().contains("in its outbox are lost"), !is_delivered, "{warnings:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
