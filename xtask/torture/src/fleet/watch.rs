@@ -89,13 +89,13 @@ fn observe_site(
     statuses: &[(String, SiteStatus)],
 ) -> Observation {
     let name = world.name_of(board.site);
-    let has_second_board = world.server.node().zip(board.id()).is_some_and(|(server, own)| {
-        server.operator().mesh().boards_named(&name).iter().any(|id| *id != own)
-    });
+    let enrolled = world.server.node().map(|it| it.operator().mesh().boards_named(&name)).unwrap_or_default();
+    let has_second_board = board.id().is_some_and(|own| enrolled.iter().any(|id| *id != own));
     let mut problems = recorded_problems(checks);
     problems.extend(board.has_full_disk.get().then_some(Problem::FullDisk));
     problems.extend(board.has_clone.get().then_some(Problem::Clone));
-    problems.extend(has_second_board.then_some(Problem::SecondBoard));
+    // The server may know several earlier boards before the newest one has started.
+    problems.extend((has_second_board || enrolled.len() > 1).then_some(Problem::SecondBoard));
     let uplink = match (board.node(), board.impairment()) {
         _ if board.has_clone.get() => Uplink::Uncertain,
         (None, _) | (_, Some(Impairment::Cut)) if !has_second_board => Uplink::Down,
