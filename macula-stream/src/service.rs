@@ -318,6 +318,12 @@ impl<T: Transport> Durable<T> {
         self.parts.unclaimed.claim(realm, GATEWAY_SUBSCRIPTION, patterns, are_new);
     }
 
+    /// Records that the proxy is getting the sessions of a board that it replaces. Later [claims](Self::claim_for_proxy) also get the
+    /// messages that this node has stored for that board.
+    pub fn begin_proxy_handover(&self, realm: &Realm) {
+        self.parts.unclaimed.begin_handover(realm);
+    }
+
     /// Waits until the subscriptions have the messages of all [claims](Self::claim_for_proxy), or the store is closed.
     pub async fn claims_granted(&self) {
         self.parts.unclaimed.claims_granted().await;

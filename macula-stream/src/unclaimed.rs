@@ -9,24 +9,29 @@
 //!
 //! A board that replaces another [collects](collect) in this way until the queue expires. After the first day, only a pattern
 //! that no client has used yet gets the messages, or a client that changes its identifier would repeat weeks of commands.
+//!
+//! The old board's sessions arrive before the collection begins. Their claims therefore also read the messages that the new board has
+//! published so far, which still wait in its outbox for the old one.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use bytes::Bytes;
 use macula_proto::{Name, Realm, wire};
 use macula_pubsub::{Pattern, Trie};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep};
 
+use crate::boundary::Side;
 use crate::context::DeliveryContext;
 use crate::interest::find_subscription;
 use crate::message::Content;
 use crate::names::{GATEWAY_SUBSCRIPTION, UNCLAIMED_PREFIX};
 use crate::store::{Claims, Destination, Entry, Ledger, Origin, Position, Reader, ReaderId};
-use crate::{DropReason, DurableError, OutboxPosition};
+use crate::{DropReason, DurableError, OutboxPosition, unrouted};
 
 /// Time for which further clients can claim the messages, once each has been claimed.
 const GRACE_SECS: u64 = 24 * 60 * 60;
@@ -43,24 +48,30 @@ const READ_BYTES: usize = 256 * 1024;
 /// Delay before a claim is repeated after a disk error.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
+/// Time for which a claim waits for the proxy's subscription, which the first session creates.
+const SUBSCRIPTION_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Returns the queue for the unclaimed messages of a local subscription, and creates it if necessary.
 pub(crate) fn queue_of(ledger: &mut Ledger, realm: &Realm, subscription: ReaderId) -> Option<ReaderId> {
     let Destination { definition, expiry_secs, .. } = &ledger.reader(subscription)?.destination;
-    let name = format!("{UNCLAIMED_PREFIX}{}", definition.name);
+    Some(queue_named(ledger, realm, format!("{UNCLAIMED_PREFIX}{}", definition.name), *expiry_secs))
+}
+
+fn queue_named(ledger: &mut Ledger, realm: &Realm, name: String, expiry_secs: u64) -> ReaderId {
     if let Some(queue) = find_subscription(ledger, realm, &name) {
         postpone_expiry(ledger, queue);
-        return Some(queue);
+        return queue;
     }
     let destination = Destination {
         subscription: rand::random::<u64>().max(1),
         realm: realm.to_wire(),
         definition: wire::DurableDefinition { name, drops_oldest: Some(true), ..Default::default() },
-        expiry_secs: *expiry_secs,
+        expiry_secs,
         is_unannounced: true,
         claims: Some(Claims::default()),
         ..Destination::default()
     };
-    Some(ledger.add_reader(destination))
+    ledger.add_reader(destination)
 }
 
 /// Adds `messages` to the count of messages that the subscription has claimed from `queue`, and marks `patterns` as
@@ -124,12 +135,20 @@ impl Reader {
     }
 }
 
+/// A queue from which a claim copies.
+struct Source {
+    position: Position,
+    last_sequence: u64,
+}
+
 /// Serves the claims on the queues of all local subscriptions.
 pub(crate) struct UnclaimedQueues {
     context: Arc<DeliveryContext>,
     has_claims: Notify,
     /// The time with peers for which the proxy still keeps all its messages.
     collection_secs: AtomicU64,
+    /// Whether the proxy has received sessions from the board that it replaces.
+    has_handover: AtomicBool,
     /// The patterns of the proxy's own clients, if the node has a scope.
     pub(crate) client_patterns: Mutex<Vec<Pattern>>,
 }
@@ -140,6 +159,7 @@ impl UnclaimedQueues {
             context,
             has_claims: Notify::new(),
             collection_secs: AtomicU64::new(0),
+            has_handover: AtomicBool::new(false),
             client_patterns: Mutex::default(),
         }
     }
@@ -147,6 +167,14 @@ impl UnclaimedQueues {
     /// Makes the proxy keep all its messages for [`COLLECTION_SECS`], because it may have clients that it does not know.
     pub(crate) fn keep_all_for_a_while(&self) {
         self.collection_secs.store(COLLECTION_SECS, Release);
+    }
+
+    /// Makes later claims include this node's own messages for the board that it replaces.
+    pub(crate) fn begin_handover(&self, realm: &Realm) {
+        let mut ledger = self.context.store.ledger();
+        let expiry_secs = ledger.limits().expiry.as_secs().max(1);
+        queue_named(&mut ledger, realm, format!("{UNCLAIMED_PREFIX}{GATEWAY_SUBSCRIPTION}"), expiry_secs);
+        self.has_handover.store(true, Relaxed);
     }
 
     pub(crate) fn keeps_all(&self) -> bool {
@@ -266,20 +294,24 @@ impl UnclaimedQueues {
         let is_granted = matcher(&granted);
         let realm = Realm::from_wire(&destination.realm).unwrap_or_default();
         let name = destination.definition.name.strip_prefix(UNCLAIMED_PREFIX).unwrap_or_default();
-        let subscription = find_subscription(&self.context.store.ledger(), &realm, name);
+        let has_handover = name == GATEWAY_SUBSCRIPTION && self.has_handover.load(Relaxed);
+        let subscription = self.await_subscription(&realm, name, has_handover).await;
+        let mut sources = vec![Source { position: Position::front(queue), last_sequence: u64::MAX }];
+        if has_handover {
+            sources.extend(self.own_sources());
+        }
         // Only the entries that are on disk can be read.
         self.context.store.sync().await?;
-        let mut position = Position::front(queue);
         let mut messages = 0;
         while let Some(subscription) = subscription {
-            let entries = self.context.store.read(&mut position, READ_BYTES).await?;
+            let entries = self.read_oldest(&mut sources).await?;
             if entries.is_empty() {
                 break;
             }
             for entry in entries {
                 if let Some(content) = Content::decode(&entry.message).filter(|it| is_requested(&it.topic)) {
-                    let has_matched = entry.origin.as_ref().is_some_and(|origin| origin.is_shared);
-                    let is_first = !has_matched && !is_granted(&content.topic);
+                    let is_owed = entry.origin.as_ref().is_some_and(|origin| !origin.is_shared);
+                    let is_first = is_owed && !is_granted(&content.topic);
                     self.copy_entry(&entry, subscription, is_first).await?;
                     messages += u64::from(is_first);
                 }
@@ -293,6 +325,51 @@ impl UnclaimedQueues {
         Ok(())
     }
 
+    async fn await_subscription(&self, realm: &Realm, name: &str, is_expected: bool) -> Option<ReaderId> {
+        let begun = Instant::now();
+        loop {
+            let subscription = find_subscription(&self.context.store.ledger(), realm, name);
+            if subscription.is_some() || !is_expected || begun.elapsed() >= SUBSCRIPTION_TIMEOUT {
+                return subscription;
+            }
+            sleep(SUBSCRIPTION_TIMEOUT / 100).await;
+        }
+    }
+
+    /// Returns the backlogs of the boards that this one has never met, followed by the messages that have yet to enter them.
+    fn own_sources(&self) -> Vec<Source> {
+        let boundary = &self.context.matcher.boundary;
+        let Some(scope) = &boundary.0 else { return Vec::new() };
+        let ledger = self.context.store.ledger();
+        let is_predecessor = |it: &Destination| {
+            boundary.is_claimed_by(&it.definition) && it.remote_owner().is_some_and(|id| !scope.has_met(&id))
+        };
+        let backlogs = ledger.readers().filter(|(_, it)| is_predecessor(&it.destination));
+        let queues = ledger.readers().filter(|(_, it)| unrouted::is_queue_for(it, Side::Scope));
+        // Later messages reach the session directly.
+        let last_sequence = ledger.readers().map(|(_, it)| it.tail.index).max().unwrap_or(0);
+        backlogs
+            .chain(queues)
+            .map(|(id, _)| Source { position: Position::front(id), last_sequence })
+            .collect()
+    }
+
+    /// Reads from the first source that has entries left. Entries move to earlier sources meanwhile, so those are read last.
+    async fn read_oldest(&self, sources: &mut [Source]) -> Result<Vec<Arc<Entry>>, DurableError> {
+        let mut oldest = None;
+        for source in sources.iter_mut().rev() {
+            let mut position = source.position;
+            let mut entries = self.context.store.read(&mut position, READ_BYTES).await?;
+            entries.retain(|entry| entry.sequence() <= source.last_sequence);
+            if !entries.is_empty() {
+                oldest = Some((source, position, entries));
+            }
+        }
+        let Some((source, position, entries)) = oldest else { return Ok(Vec::new()) };
+        source.position = position;
+        Ok(entries)
+    }
+
     /// Queues an entry for a subscription once that has room. Only a proxy, which detects duplicates, gets it a second time.
     async fn copy_entry(&self, entry: &Entry, to: ReaderId, is_first: bool) -> Result<(), DurableError> {
         let has_room = |ledger: &Ledger| {
@@ -302,12 +379,18 @@ impl UnclaimedQueues {
         self.context.store.wait_for(has_room).await?;
         let mut ledger = self.context.store.ledger();
         if is_first || ledger.reader(to).is_some_and(|it| it.destination.definition.is_proxy()) {
+            let own = || Origin {
+                node: Bytes::copy_from_slice(self.context.me.as_bytes()),
+                run: entry.run,
+                sequence: entry.sequence(),
+                ..Origin::default()
+            };
             let origin = Origin {
                 predecessor: Origin::INHERITED,
                 ordinal: 0,
                 is_shared: false,
                 adoption: OutboxPosition::CLAIMED,
-                ..entry.origin.clone().unwrap_or_default()
+                ..entry.origin.clone().unwrap_or_else(own)
             };
             ledger.receive(to, origin, 0, entry.message.clone(), None, self.context.clock.unix());
             self.context.store.wake_writer();

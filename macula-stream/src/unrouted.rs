@@ -235,7 +235,7 @@ pub(crate) fn is_queue(reader: &Reader) -> bool {
     Side::ALL.into_iter().any(|side| is_queue_for(reader, side))
 }
 
-fn is_queue_for(Reader { destination, .. }: &Reader, side: Side) -> bool {
+pub(crate) fn is_queue_for(Reader { destination, .. }: &Reader, side: Side) -> bool {
     let definition = &destination.definition;
     // A subscription with the same name has a pattern.
     destination.is_local() && definition.patterns.is_empty() && definition.name == queue_name(side)

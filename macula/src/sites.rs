@@ -18,14 +18,13 @@ use std::net::IpAddr;
 use macula_diagnostics::sites::roster::Entry;
 pub use macula_diagnostics::sites::roster::{BacklogSize, SiteHealth, SiteReport, SiteStatus};
 pub use macula_diagnostics::sites::schedule::CUT_OFF_SITES_MIN;
-pub use macula_diagnostics::sites::state::SiteState;
+pub use macula_diagnostics::sites::state::{SiteQueryError, SiteState};
 use macula_membership::{MemberState, Tags};
 use macula_proto::{NodeId, UnixMillis};
 use macula_stream::Backlog;
 use macula_transport::PeerPath;
 pub use macula_trust::succession::ClonedBoard;
 
-pub use self::query::SiteQueryError;
 pub use self::retire::Retirement;
 use crate::{Answer, Operator};
 

@@ -1,4 +1,4 @@
-//! The membership of a site.
+//! Whether a site is a member, and whether it answers.
 
 use std::fmt;
 
@@ -40,4 +40,24 @@ impl fmt::Display for SiteState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
+}
+
+/// The reason why a live site has not reported its status.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SiteQueryError {
+    /// The site's policy does not give this node the right `admin`, or its `admin.remote` is `off`.
+    #[error(
+        "its policy does not give this node the right `admin = \"viewer\"`, or its `admin.remote` is `off`"
+    )]
+    Forbidden,
+    /// The site runs a release without this query.
+    #[error("its release is too old to report its status")]
+    Unsupported,
+    /// The site is at its limit of queries per second.
+    #[error("it is busy with other queries")]
+    Busy,
+    /// The site could not be reached, or did not answer in time.
+    #[error("it did not answer")]
+    NoAnswer,
 }

@@ -295,6 +295,11 @@ impl Proxy<'_> {
         self.node.inner.core.durable.claims_granted().await;
     }
 
+    /// Makes later [claims](Self::claim) include the messages that this node has stored for the board whose sessions it is getting.
+    pub fn begin_handover(self) {
+        self.node.inner.core.durable.begin_proxy_handover(&self.node.realm());
+    }
+
     /// Counts the commands that this node has collected for a replaced board's clients, and to which none has subscribed.
     ///
     /// # Errors

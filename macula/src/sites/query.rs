@@ -12,11 +12,12 @@ use macula_diagnostics::sites::roster::{Roster, Sighting};
 use macula_files::sys::DiskSpace;
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
+use macula_stream::{Backlog, GATEWAY_SUBSCRIPTION, UNROUTED_QUEUE};
 use macula_transport::tasks::TaskSet;
 use macula_transport::{AnyRx, AnyTx, ResetCode, StreamError, StreamRx as _, StreamTx as _, Transport as _};
 use tokio::time::timeout;
 
-use super::{BacklogSize, SiteHealth, SiteReport, add_backlog};
+use super::{BacklogSize, SiteHealth, SiteQueryError, SiteReport, add_backlog};
 use crate::admin::AdminRequest;
 use crate::diagnostics::{Health, Verdict};
 use crate::plugin::PluginStatus;
@@ -33,26 +34,6 @@ const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of absent nodes in one query.
 const ABSENT_MAX: usize = 256;
-
-/// The reason why a live site has not reported its status.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SiteQueryError {
-    /// The site's policy does not give this node the right `admin`, or its `admin.remote` is `off`.
-    #[error(
-        "its policy does not give this node the right `admin = \"viewer\"`, or its `admin.remote` is `off`"
-    )]
-    Forbidden,
-    /// The site runs a release without this query.
-    #[error("its release is too old to report its status")]
-    Unsupported,
-    /// The site is at its limit of queries per second.
-    #[error("it is busy with other queries")]
-    Busy,
-    /// The site could not be reached, or did not answer in time.
-    #[error("it did not answer")]
-    NoAnswer,
-}
 
 /// Asks all live sites, and records their answers in the roster. Returns the failures.
 pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
@@ -129,12 +110,16 @@ impl Node {
         if operator.scope().is_none() || !operator.config().fleet.report || operator.proxy().is_restarting() {
             return;
         }
-        let outbox = outbox_to_wire(own_outbox(self));
+        let mut outbox = own_outbox(self);
+        // The site's own consumers would lose their messages too. The sessions are reported separately.
+        let is_consumer =
+            |it: &&Backlog| !is_outgoing(it) && it.name != GATEWAY_SUBSCRIPTION && it.parked.is_none();
+        operator.backlogs().iter().filter(is_consumer).for_each(|backlog| add_backlog(&mut outbox, backlog));
         let mut servers = self.inner.trust_store.key_holders();
         servers.retain(|id| *id != self.node_id() && self.inner.core.membership.is_member(id));
         servers.retain(|id| operator.authorize(*id, AdminRequest::SiteStatus).is_ok());
         for id in servers {
-            let _ = timeout(FINAL_REPORT_TIMEOUT, request(self, id, &[], outbox.clone())).await;
+            let _ = timeout(FINAL_REPORT_TIMEOUT, request(self, id, &[], outbox_to_wire(outbox))).await;
         }
     }
 }
@@ -210,12 +195,14 @@ pub(super) fn own_report(node: &Node) -> SiteReport {
 
 fn own_outbox(node: &Node) -> BacklogSize {
     let mut outbox = BacklogSize::default();
-    for backlog in node.operator().backlogs() {
-        if !backlog.is_local || backlog.name.starts_with(macula_stream::UNROUTED_QUEUE) {
-            add_backlog(&mut outbox, &backlog);
-        }
+    for backlog in node.operator().backlogs().iter().filter(|it| is_outgoing(it)) {
+        add_backlog(&mut outbox, backlog);
     }
     outbox
+}
+
+fn is_outgoing(backlog: &Backlog) -> bool {
+    !backlog.is_local || backlog.name.starts_with(UNROUTED_QUEUE)
 }
 
 /// Returns this node's status. It has no topics and no free text, because without a policy every member may ask for it.

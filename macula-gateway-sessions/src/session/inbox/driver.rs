@@ -418,9 +418,12 @@ impl Inbox {
         let node = self.host.node();
         let mut messages = batches.iter().flat_map(|batch| &batch.messages);
         // A replica that has missed the completions gets these messages later, and would pass on those that a crash has undone.
+        // A board that replaces another gets them again too, from that board's backlog and with each claim.
         if let Some(store) = self.host.store()
             && messages.clone().any(|message| message.publisher != node.node_id())
-            && (self.host.replication().is_cut_off() || !self.host.replication().flush(false).await)
+            && (self.host.replication().is_cut_off()
+                || node.operator().proxy().is_replacement()
+                || !self.host.replication().flush(false).await)
         {
             return store.end_repeats().await;
         }

@@ -33,6 +33,7 @@ pub(super) async fn import(sessions: &Sessions, content: Bytes, age: Duration) -
     let is_queued = sessions.queue_snapshot(&session, snapshot).await;
     // The subscriptions take effect last, so that newer messages follow the imported ones.
     if let Some(changes) = changes {
+        sessions.node().operator().proxy().begin_handover();
         for subscription in changes.other.iter().filter(|subscription| subscription.is_durable()) {
             sessions.lookups().claim_in_order(&session, &subscription.pattern);
         }

@@ -23,6 +23,10 @@ impl Node {
         let mut backlogs = durable.backlogs();
         // An operator has given these up.
         backlogs.retain(|backlog| backlog.parked != Some(Parked::Stopped));
+        // A retired node has no rights, and its backlogs are about to be moved or deleted.
+        backlogs.retain(|it| {
+            it.parked != Some(Parked::Forbidden) || !self.inner.trust_store.is_retired(&it.owner)
+        });
         let mut facts = DurableFacts::default();
         let members = if backlogs.iter().any(is_orphaned) { self.live_names() } else { BTreeMap::new() };
         let describe = |backlog: &Backlog| {

@@ -381,6 +381,99 @@ async fn new_sessions_get_the_readings_of_their_own_board_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_handed_over_session_gets_the_first_readings_of_the_new_board() {
+    for handover_at in [1, 4, 30] {
+        let (world, server) = World::start().await;
+        let lan = world.lan(1);
+        let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
+        drop(subscriber(&old, persistent("logger"), "meter/+").await);
+        let id = old.node().node_id();
+        mark(&server, id).await;
+        sleep(10 * SECOND).await;
+        stop(old, &lan).await;
+
+        let new = new_board(&world, &server, &lan).await;
+        let readings = Vec::from_iter((0..80).map(|number| format!("meter/power {number}")));
+        let meter = async {
+            for reading in &readings {
+                publish(&new, 0, &[reading]).await;
+                sleep(SECOND / 10).await;
+            }
+        };
+        tokio::join!(meter, async {
+            sleep(handover_at * SECOND / 10).await;
+            let deliver = HandoverStep::Deliver { successor: new.node().node_id() };
+            let gateway = server.node().operator().gateway().unwrap();
+            while gateway.hand_over_board(id, deliver).await.is_err() {
+                sleep(SECOND / 10).await;
+            }
+            sleep(SECOND).await;
+            server.node().operator().replace_site(id, new.node().node_id()).await.unwrap();
+        });
+        sleep(MINUTE).await;
+        assert_eq!(received(&mut persistent("logger").to(&new).await).await, readings, "{handover_at}");
+        assert_eq!((lost(&new), warnings(&new).await), (0, vec![]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_is_not_repeated_by_the_retirement_after_a_power_cut() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = working_board(&world, &server, &lan).await;
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    stop(old, &lan).await;
+    let new = settled(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+    let successor = new.node().node_id();
+    let operator = server.node().operator();
+    operator.gateway().unwrap().hand_over_board(id, HandoverStep::Deliver { successor }).await.unwrap();
+    operator.assign_durable(server.node().realm(), id, GATEWAY_SUBSCRIPTION, successor).await.unwrap();
+    let mut valve = persistent("valve").to(&new).await;
+    assert_eq!(received(&mut valve).await, commands(0..2));
+    sleep(MINUTE).await;
+    tokio::join!(send_commands(&server, 2..3), async {
+        let packet = valve.next().await;
+        valve.send(0x40, &packet[13..15]).await;
+    });
+    sleep(5 * SECOND).await;
+    let files =
+        ["gateway.redb", "gateway.redb.journal"].map(|it| world.directory.path().join("new").join(it));
+    let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
+    stop(new, &lan).await;
+    for (content, file) in stored {
+        std::fs::write(file, content).unwrap();
+    }
+
+    let new = settled(board(&world, &lan, "new")).await;
+    let mut valve = persistent("valve").to(&new).await;
+    send_commands(&server, 3..4).await;
+    assert_eq!(received(&mut valve).await, commands(3..4));
+    replace(&server, id, &new).await;
+    let _panel = subscriber(&new, persistent("display"), "valve/set").await;
+    assert_eq!(received(&mut valve).await, NOTHING);
+}
+
+#[tokio::test(start_paused = true)]
+async fn commands_for_a_durable_subscriber_on_a_stopped_board_are_reported() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = board(&world, &lan, "old").set("fleet.report", "true");
+    let old = settled(old.ticket(&ticket(&server, &lan).await)).await;
+    let id = old.node().node_id();
+    let options = SubscribeOptions::default().durable("app").unwrap();
+    drop(old.node().subscribe_durable(old.node().realm(), "sites.van.valve.set", options).await.unwrap());
+    sleep(10 * SECOND).await;
+    send_commands(&server, 0..3).await;
+    server.node().operator().sites().await.unwrap();
+    mark(&server, id).await;
+    stop(old, &lan).await;
+    replace(&server, id, &new_board(&world, &server, &lan).await).await;
+    assert!(warnings(&server).await.concat().contains("it last reported 3"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn devices_that_subscribe_at_the_same_time_get_the_collected_commands_in_order() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
