@@ -420,7 +420,10 @@ async fn a_handed_over_session_gets_the_first_readings_of_the_new_board() {
 async fn a_command_is_not_repeated_by_the_retirement_after_a_power_cut() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
-    let old = working_board(&world, &server, &lan).await;
+    let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
+    drop(subscriber(&old, persistent("valve"), "valve/set").await);
+    sleep(10 * SECOND).await;
+    send_commands(&server, 0..2).await;
     let id = old.node().node_id();
     mark(&server, id).await;
     sleep(10 * SECOND).await;
@@ -432,12 +435,14 @@ async fn a_command_is_not_repeated_by_the_retirement_after_a_power_cut() {
     operator.assign_durable(server.node().realm(), id, GATEWAY_SUBSCRIPTION, successor).await.unwrap();
     let mut valve = persistent("valve").to(&new).await;
     assert_eq!(received(&mut valve).await, commands(0..2));
-    sleep(MINUTE).await;
-    tokio::join!(send_commands(&server, 2..3), async {
-        let packet = valve.next().await;
-        valve.send(0x40, &packet[13..15]).await;
-    });
-    sleep(5 * SECOND).await;
+    // A command that is acknowledged at once is never written, and the last ones fall between two periodic writes of the progress.
+    for number in 2..5 {
+        tokio::join!(send_commands(&server, number..number + 1), async {
+            let packet = valve.next().await;
+            valve.send(0x40, &packet[13..15]).await;
+        });
+        sleep(20 * SECOND).await;
+    }
     let files =
         ["gateway.redb", "gateway.redb.journal"].map(|it| world.directory.path().join("new").join(it));
     let stored = files.map(|file| (std::fs::read(&file).unwrap(), file));
@@ -448,10 +453,9 @@ async fn a_command_is_not_repeated_by_the_retirement_after_a_power_cut() {
 
     let new = settled(board(&world, &lan, "new")).await;
     let mut valve = persistent("valve").to(&new).await;
-    send_commands(&server, 3..4).await;
-    assert_eq!(received(&mut valve).await, commands(3..4));
+    send_commands(&server, 5..6).await;
+    assert_eq!(received(&mut valve).await, commands(5..6));
     replace(&server, id, &new).await;
-    let _panel = subscriber(&new, persistent("display"), "valve/set").await;
     assert_eq!(received(&mut valve).await, NOTHING);
 }
 
