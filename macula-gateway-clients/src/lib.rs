@@ -28,6 +28,7 @@ pub mod message;
 pub mod metrics;
 pub mod namespace;
 pub mod offers;
+pub mod own_messages;
 pub mod pace;
 pub mod properties;
 pub mod publish;

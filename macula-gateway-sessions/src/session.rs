@@ -73,7 +73,6 @@ mod merge;
 mod moves;
 mod occupancy;
 mod overflow;
-mod own_messages;
 mod permissions;
 mod presence;
 mod queue;

@@ -292,10 +292,14 @@ impl Recorder {
             self.context.metrics.refused.inc();
             return Err(self.context.describe(ledger, refusal, reader));
         }
-        // Remote nodes do their own deduplication by message id.
+        // Remote nodes do their own deduplication by message id. The live copy must not overtake their unrouted messages either.
         let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
-            Some(reader) if reader.destination.is_local() && refusal(reader).is_none() => {
+            Some(reader)
+                if reader.destination.is_local()
+                    && !unrouted::is_queue(reader)
+                    && refusal(reader).is_none() =>
+            {
                 let is_new = !ledger.is_duplicate(*id, id_hash);
                 self.context.metrics.duplicates.inc_by(u64::from(!is_new));
                 is_new

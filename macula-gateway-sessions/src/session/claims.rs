@@ -78,6 +78,9 @@ impl ClaimRounds {
 
     async fn serve(self: Arc<Self>, host: Arc<Host>) {
         let proxy = host.node().operator().proxy();
+        // A restart may have interrupted an earlier round.
+        proxy.claims_granted().await;
+        self.routed(&host).await;
         while let Some(round) = self.next_round() {
             let mut patterns = Vec::new();
             for Claim { session, start, pattern, .. } in &round {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use macula::pubsub::Pattern;
 use macula_proto::erase::boxed;
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 
@@ -33,9 +35,26 @@ impl Lookups {
 
     /// [Claims](super::claims) the collected messages that match `pattern`, and holds the session's other matching messages
     /// until those are queued. This involves only the local disk.
-    pub(super) fn claim_in_order(&self, session: &Arc<Session>, pattern: &Pattern) {
+    pub(super) fn claim_in_order(&self, session: &Arc<Session>, pattern: &Pattern) -> JoinHandle<()> {
         let served = self.claims.add(&self.host, session, pattern);
-        tokio::spawn(boxed(self.track_lookup(session.clone(), served.cancelled_owned())));
+        tokio::spawn(boxed(self.track_lookup(session.clone(), served.cancelled_owned())))
+    }
+
+    /// Makes the claims of a session from a replaced board, which a restart repeats until they are served.
+    pub(super) fn claim_for_import(&self, session: &Arc<Session>, subscriptions: &[Arc<Subscription>]) {
+        self.host.node().operator().proxy().begin_handover();
+        let durable = subscriptions.iter().filter(|subscription| subscription.is_durable());
+        let claims =
+            join_all(durable.map(|subscription| self.claim_in_order(session, &subscription.pattern)));
+        let session = session.clone();
+        let closed = self.host.node().closed();
+        self.host.spawn_until_closed(boxed(async move {
+            claims.await;
+            // A shutdown abandons the claims.
+            let mut state = session.state.lock();
+            state.pending.is_importing = closed.is_cancelled();
+            state.stored.changed();
+        }));
     }
 
     /// Includes a lookup of retained values in [`lookups_so_far`](Self::lookups_so_far) for as long as it may hold the

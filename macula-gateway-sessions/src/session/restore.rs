@@ -132,11 +132,17 @@ impl Sessions {
             state.spill.pause();
             tokio::spawn(boxed(self.clone().resume_fetching(session.clone(), holders)));
         }
+        if record.is_importing {
+            state.pending.is_importing = true;
+        }
         state.refill_from_spill();
         state.changed();
         let subscriptions: Vec<Arc<Subscription>> =
             state.subscriptions.values().map(|it| it.subscription.clone()).collect();
         drop(state);
+        if record.is_importing {
+            self.lookups().claim_for_import(&session, &subscriptions);
+        }
         // Add routes now, because the durable subscription delivers its backlog before live subscriptions are
         // announced.
         subscriptions.iter().for_each(|subscription| self.router().put(session.clone(), subscription));

@@ -12,6 +12,7 @@ use macula::{Message, Name, NodeId};
 use macula_gateway_clients::clock::unix_millis;
 use macula_gateway_clients::lazy_box::{Empty, LazyBox};
 use macula_gateway_clients::message::Routed;
+use macula_gateway_clients::own_messages::OwnMessages;
 use macula_gateway_clients::publish::Will;
 use macula_gateway_clients::quota::Charge;
 use macula_gateway_clients::users::{Credential, Rights};
@@ -23,7 +24,6 @@ use super::activity::{ActiveNames, TrackedMutex};
 use super::claimed::ClaimedPatterns;
 use super::deferred::DeferredValues;
 use super::losses::{LossCounter, Losses};
-use super::own_messages::OwnMessages;
 use super::permissions::Permissions;
 use super::presence::Presence;
 use super::queue::{Pushed, Queue};
@@ -107,6 +107,8 @@ pub(super) struct Pending {
     pub(super) to_release: Unreleased,
     own: OwnMessages,
     pub(super) claimed: ClaimedPatterns,
+    /// See [`SavedSession::is_importing`].
+    pub(super) is_importing: bool,
 }
 
 impl Empty for Pending {
@@ -119,6 +121,7 @@ impl Empty for Pending {
         to_release: Unreleased::NONE,
         own: OwnMessages::NONE,
         claimed: ClaimedPatterns::NONE,
+        is_importing: false,
     };
 }
 
@@ -219,6 +222,7 @@ impl Session {
             lost: state.losses.saved(),
             loss_journal: state.losses.journal(),
             fetching_from: state.pending.transfers.awaited().iter().map(NodeId::to_string).collect(),
+            is_importing: state.pending.is_importing,
             ..state.head()
         })
     }
@@ -452,6 +456,7 @@ impl SessionState {
             exchanges: self.exchanges.ends().clone(),
             credential: None,
             fetching_from: Vec::new(),
+            is_importing: false,
             shortfall: None,
             lost: None,
             loss_journal: None,

@@ -86,6 +86,10 @@ pub struct SavedSession {
     /// The ids of the gateways whose spills this one has yet to fetch. Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) fetching_from: Vec<String>,
+    /// Whether the session has come from a replaced board, and has yet to get the messages that this one has accepted before. Not sent
+    /// to other gateways.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub(crate) is_importing: bool,
     /// Not sent to other gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shortfall: Option<Box<Shortfall>>,

@@ -11,12 +11,12 @@ use macula_pubsub::Pattern;
 use tokio::time::Instant;
 
 use super::copies::Referrer;
-use crate::DropReason;
 use crate::context::DeliveryContext;
 use crate::message::{Content, may_expire, reduce_lifetime, with_time};
 use crate::read_rights::ReadRights;
 use crate::store::{Destination, Entry, Ledger, Offset, Reader, ReaderId, Store};
 use crate::timeline::Recipient;
+use crate::{DropReason, unrouted};
 
 /// The last entry of each reader in a series of entries.
 pub(super) type Ends = BTreeMap<ReaderId, Offset>;
@@ -89,7 +89,10 @@ impl Route {
             open.ordinal = progress.cursor.ordinal;
         } else {
             open.run = ledger.run();
-            open.run_ordinal = ledger.run_ordinals.get(&id).copied().unwrap_or(tail.ordinal);
+            // The unrouted messages of earlier runs may still be added before this run's first one.
+            let is_replaying = ledger.readers().any(|(_, reader)| unrouted::is_queue(reader));
+            let next = if is_replaying { u64::MAX } else { tail.ordinal };
+            open.run_ordinal = ledger.run_ordinals.get(&id).copied().unwrap_or(next);
         }
         let inherited: Vec<Source> =
             destination.inherited.iter().filter_map(|id| Source::of(ledger, *id)).collect();

@@ -14,6 +14,18 @@ async fn publish_with_id(node: &Node, text: &str) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_live_copy_of_a_resend_before_the_first_join_has_a_position() {
+    let mut mesh = Mesh::new(1);
+    mesh.has_seeds = true;
+    let board = mesh.start(2);
+    publish_with_id(&board, "first").await;
+    // Without a position, proxies would deliver it ahead of the unrouted messages.
+    let resent =
+        record(&board, "meter", Payload::new("first".to_owned()).id("first"), true).unwrap().unwrap();
+    assert!(!resent.position.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_resend_after_a_power_cut_is_dropped_while_the_original_is_queued() {
     let mut mesh = Mesh::new(1);
     let node = mesh.start(1);

@@ -61,6 +61,31 @@ async fn early_messages_survive_power_cuts_and_arrive_once_and_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn many_early_messages_of_an_earlier_run_cause_no_gap() {
+    let mut mesh = Mesh::new(1);
+    let server = mesh.start(1);
+    let mut archive = subscribe(&server, "archive", "meter").await;
+    mesh.has_seeds = true;
+    let board = mesh.start(2);
+    let large = "x".repeat(100_000);
+    for _ in 0..20 {
+        publish(&board, "meter", &large).await.unwrap();
+    }
+    mesh.cut_power(2).await;
+
+    let board = mesh.start(2);
+    mesh.connect(2, 1).await;
+    publish(&board, "meter", "new").await.unwrap();
+    board.set_joined();
+    assess(&board, 1, &[], &[1]).await;
+    for _ in 0..20 {
+        assert!(next(&mut archive).await == large);
+    }
+    assert_eq!(next(&mut archive).await, "new");
+    assert_eq!(server.losses(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_remembers_that_its_mesh_has_no_subscriptions() {
     let mut mesh = Mesh::new(2);
     mesh.has_seeds = true;

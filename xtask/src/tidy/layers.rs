@@ -158,12 +158,13 @@ const FACADE: [&str; 31] = [
 ];
 
 /// The modules of `macula-gateway-clients/src`, in the form of [`FACADE`].
-const CLIENTS: [&str; 22] = [
+const CLIENTS: [&str; 23] = [
     "sys",
     "clock",
     "pace",
     "hash",
     "lazy_box",
+    "own_messages",
     "namespace",
     "fuzzing",
     "quota",

@@ -33,10 +33,7 @@ pub(super) async fn import(sessions: &Sessions, content: Bytes, age: Duration) -
     let is_queued = sessions.queue_snapshot(&session, snapshot).await;
     // The subscriptions take effect last, so that newer messages follow the imported ones.
     if let Some(changes) = changes {
-        sessions.node().operator().proxy().begin_handover();
-        for subscription in changes.other.iter().filter(|subscription| subscription.is_durable()) {
-            sessions.lookups().claim_in_order(&session, &subscription.pattern);
-        }
+        sessions.lookups().claim_for_import(&session, &changes.other);
         sessions.host().subscriptions_changed(&session, changes);
         tokio::spawn(boxed(sessions.clone().subscribe_all(vec![session])));
     }
@@ -58,6 +55,7 @@ fn create(sessions: &Sessions, session: &Arc<Session>, record: &SavedSession) ->
     let claim = Claim { inherited_from, is_original: false, ..record.claim() };
     state.ownership = Ownership::unconfirmed(claim, false);
     state.promise = Promise::Written;
+    state.pending.is_importing = true;
     state.expires_after = host.allowed_expiry(Duration::from_secs(record.expires_after_secs));
     state.charge = Some(host.quotas().sessions.user(&session.name.user).charge(1));
     state.subscriptions.set_charge(Some(host.quotas().subscriptions.user(&session.name.user).charge(0)));

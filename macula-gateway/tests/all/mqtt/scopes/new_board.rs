@@ -6,6 +6,7 @@ use macula::mesh::{BoardDecision, Invite};
 use macula::pubsub::SubscribeOptions;
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 
+use super::super::deferred_writes::copy_directory;
 use super::values::ticket;
 use super::*;
 
@@ -414,6 +415,31 @@ async fn a_handed_over_session_gets_the_first_readings_of_the_new_board() {
         assert_eq!(received(&mut persistent("logger").to(&new).await).await, readings, "{handover_at}");
         assert_eq!((lost(&new), warnings(&new).await), (0, vec![]));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_power_cut_during_the_handover_loses_none_of_the_first_readings() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
+    drop(subscriber(&old, persistent("logger"), "meter/+").await);
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    stop(old, &lan).await;
+
+    let new = settled(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
+    let readings = ["meter/power 0", "meter/power 1", "meter/power 2"];
+    publish(&new, 0, &readings[..2]).await;
+    let deliver = HandoverStep::Deliver { successor: new.node().node_id() };
+    server.node().operator().gateway().unwrap().hand_over_board(id, deliver).await.unwrap();
+    copy_directory(&world.directory.path().join("new"), &world.directory.path().join("cut"));
+    stop(new, &lan).await;
+
+    let new = start(board(&world, &lan, "cut")).await;
+    publish(&new, 0, &readings[2..]).await;
+    replace(&server, id, &new).await;
+    assert_eq!(received(&mut persistent("logger").to(&new).await).await, readings);
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use macula_membership::{Member, Membership as _};
 use macula_proto::sort::CollectTree as _;
 use macula_proto::{Backoff, Name, NodeId, Reachability, Realm};
 use macula_pubsub::Pattern;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ScopeMember;
 use super::saved::Layout;
@@ -24,6 +24,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delays between attempts. They do not grow while the node is offline.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(6));
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ScopeMember {
     /// Returns whether retained values remain to be copied.
@@ -39,13 +41,19 @@ impl ScopeMember {
         }
     }
 
-    /// Repeats the attempt until it succeeds.
+    /// Repeats the attempt until it succeeds, and as soon as an outage ends.
     pub(crate) async fn finish_migration(&self, discovery: &Discovery) {
         let mut delay = BACKOFF.min;
+        let mut was_cut_off = false;
         while self.is_migrating() {
-            sleep(delay).await;
+            let due = Instant::now() + delay;
+            while Instant::now() < due && (!was_cut_off || discovery.cut_off().is_some()) {
+                was_cut_off = discovery.cut_off().is_some();
+                sleep(POLL_INTERVAL).await;
+            }
+            was_cut_off = discovery.cut_off().is_some();
             self.migrate(discovery.core()).await;
-            if discovery.has_arrived() && !discovery.is_alone() {
+            if !was_cut_off && discovery.has_arrived() && !discovery.is_alone() {
                 delay = BACKOFF.after(delay);
             }
         }

@@ -8,17 +8,18 @@ use macula::Name;
 /// Maximum number of messages in transit. Beyond it, the oldest one is no longer recognized.
 const IN_TRANSIT_MAX: usize = 1_024;
 
-#[derive(Default)]
-pub(super) struct OwnMessages(VecDeque<(Name, Bytes)>);
+/// The messages of one client that are in transit.
+#[derive(Debug, Default)]
+pub struct OwnMessages(VecDeque<(Name, Bytes)>);
 
 impl OwnMessages {
-    pub(super) const NONE: Self = Self(VecDeque::new());
+    pub const NONE: Self = Self(VecDeque::new());
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn push(&mut self, topic: &Name, payload: &Bytes) {
+    pub fn push(&mut self, topic: &Name, payload: &Bytes) {
         if self.0.len() >= IN_TRANSIT_MAX {
             self.0.pop_front();
         }
@@ -27,7 +28,7 @@ impl OwnMessages {
 
     /// Removes a message, and returns whether the client has published it. Local publishers and subscribers share the
     /// payload buffer, so its address identifies the message, unless it `may_be_copy` from the outbox.
-    pub(super) fn take(&mut self, topic: &Name, payload: &Bytes, may_be_copy: bool) -> bool {
+    pub fn take(&mut self, topic: &Name, payload: &Bytes, may_be_copy: bool) -> bool {
         let at = self.0.iter().position(|(own_topic, own)| {
             (may_be_copy || own.as_ptr() == payload.as_ptr()) && own_topic == topic && own == payload
         });
