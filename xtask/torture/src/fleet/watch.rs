@@ -96,8 +96,11 @@ fn observe_site(
     problems.extend(board.has_clone.get().then_some(Problem::Clone));
     // The server may know several earlier boards before the newest one has started.
     problems.extend((has_second_board || enrolled.len() > 1).then_some(Problem::SecondBoard));
+    // The devices may still use a board that the server has retired.
+    let is_retired =
+        world.server.node().zip(board.id()).is_some_and(|(it, id)| it.operator().mesh().is_retired(&id));
     let uplink = match (board.node(), board.impairment()) {
-        _ if board.has_clone.get() => Uplink::Uncertain,
+        _ if board.has_clone.get() || is_retired => Uplink::Uncertain,
         (None, _) | (_, Some(Impairment::Cut)) if !has_second_board => Uplink::Down,
         (Some(node), None) if can_connect(&node) => Uplink::Working,
         _ => Uplink::Uncertain,
