@@ -241,6 +241,15 @@ impl Roster {
         others.into_iter().map(|(_, id)| id).collect()
     }
 
+    /// Returns the absent nodes, starting with those about which least is known.
+    pub fn absent(&self) -> Vec<NodeId> {
+        let mut absent: Vec<_> = self.entries.iter().filter(|(_, entry)| entry.presence.is_none()).collect();
+        macula_proto::sort::by_key(&mut absent, |(_, entry)| {
+            (entry.sighting.at_ms.is_some(), !entry.sighting.is_approximate)
+        });
+        absent.into_iter().map(|(id, _)| *id).collect()
+    }
+
     /// Returns the nodes whose last reports have a problem.
     pub fn troubled(&self) -> BTreeSet<NodeId> {
         let has_problem =

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use macula_diagnostics::sites::encoding::{
     outbox_from_wire, outbox_to_wire, report_from_wire, sighting_from_wire, sighting_to_wire, words,
 };
-use macula_diagnostics::sites::roster::{Roster, Sighting};
+use macula_diagnostics::sites::roster::Sighting;
 use macula_files::sys::DiskSpace;
 use macula_proto::erase::boxed;
 use macula_proto::{Frame, FrameKind, NodeId, wire};
@@ -39,7 +39,9 @@ const ABSENT_MAX: usize = 256;
 pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
     let (live, absent, nameless) = {
         let roster = node.inner.sites.updated();
-        let absent = absent_sites(node, &roster);
+        let mut absent = roster.absent();
+        absent.retain(|id| !node.inner.trust_store.is_retired(id));
+        absent.truncate(ABSENT_MAX);
         let nameless = absent.iter().copied().filter(|id| roster.entries()[id].sighting.name.is_none());
         (roster.live_others(node.node_id()), absent.clone(), nameless.collect::<Vec<_>>())
     };
@@ -67,16 +69,6 @@ pub(super) async fn ask_all(node: &Node) -> BTreeMap<NodeId, SiteQueryError> {
     let _ = timeout(SURVEY_TIMEOUT, collect).await;
     node.inner.sites.changed.notify_one();
     errors
-}
-
-/// Returns the absent sites, starting with those about which this node knows least.
-fn absent_sites(node: &Node, roster: &Roster) -> Vec<NodeId> {
-    let absent = roster.entries().iter().filter(|(_, entry)| entry.presence.is_none());
-    let mut absent: Vec<_> = absent.filter(|(id, _)| !node.inner.trust_store.is_retired(id)).collect();
-    macula_proto::sort::by_key(&mut absent, |(_, entry)| {
-        (entry.sighting.at_ms.is_some(), !entry.sighting.is_approximate)
-    });
-    absent.into_iter().take(ABSENT_MAX).map(|(id, _)| *id).collect()
 }
 
 pub(super) async fn ask(

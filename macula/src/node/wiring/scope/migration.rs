@@ -25,6 +25,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delays between attempts. They do not grow while the node is offline.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(6));
 
+/// Maximum delay that a change of the members cuts short.
+const EARLY_RETRY_MAX: Duration = Duration::from_mins(3);
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ScopeMember {
@@ -41,19 +44,20 @@ impl ScopeMember {
         }
     }
 
-    /// Repeats the attempt until it succeeds, and as soon as an outage ends.
+    /// Repeats the attempt until it succeeds.
     pub(crate) async fn finish_migration(&self, discovery: &Discovery) {
+        let members = || BTreeSet::from_iter(discovery.core().membership.members().iter().map(Member::id));
         let mut delay = BACKOFF.min;
-        let mut was_cut_off = false;
+        let mut asked = members();
         while self.is_migrating() {
+            // The last attempt may have needed a member that has since returned, or is now known to be dead.
             let due = Instant::now() + delay;
-            while Instant::now() < due && (!was_cut_off || discovery.cut_off().is_some()) {
-                was_cut_off = discovery.cut_off().is_some();
+            while Instant::now() < due && (delay > EARLY_RETRY_MAX || members() == asked) {
                 sleep(POLL_INTERVAL).await;
             }
-            was_cut_off = discovery.cut_off().is_some();
+            asked = members();
             self.migrate(discovery.core()).await;
-            if !was_cut_off && discovery.has_arrived() && !discovery.is_alone() {
+            if discovery.has_arrived() && !discovery.is_alone() && discovery.cut_off().is_none() {
                 delay = BACKOFF.after(delay);
             }
         }
