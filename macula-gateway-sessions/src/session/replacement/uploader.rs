@@ -114,7 +114,8 @@ impl Uploader {
         let mut servers: Vec<NodeId> = node.members().iter().map(macula::Member::id).collect();
         servers.retain(|id| *id != node.node_id() && operator.proxy().is_key_holder(id));
         if servers.is_empty() {
-            return;
+            // A server that connects during the stop must keep its commands, which could no longer be handed over.
+            return operator.proxy().pause_intake(FINAL_PAUSE);
         }
         // After a restart, the board may accept messages without ever reaching a server again.
         let mut inventory = self.final_inventory().await;
