@@ -51,7 +51,7 @@ impl Session {
         if is_own
             && !has_claimed
             && (state.is_restored || !has_moved)
-            && node.operator().proxy().is_replacement()
+            && (adoption == OutboxPosition::CLAIMED || node.operator().proxy().is_replacement())
         {
             return false;
         }

@@ -418,6 +418,28 @@ async fn a_handed_over_session_gets_the_first_readings_of_the_new_board() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_handover_gives_other_sessions_no_earlier_readings() {
+    let (world, server) = World::start().await;
+    let old_lan = world.lan(1);
+    let old = settled(board(&world, &old_lan, "old").ticket(&ticket(&server, &old_lan).await)).await;
+    drop(subscriber(&old, persistent("logger"), "meter/+").await);
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    set_uplink(&old_lan, false).await;
+
+    let new = new_board(&world, &server, &world.lan(2)).await;
+    sleep(SECOND).await;
+    publish(&new, 0, &["meter/power 0"]).await;
+    let mut panel = subscriber(&new, persistent("panel"), "meter/+").await;
+    publish(&new, 0, &["meter/power 1"]).await;
+    let deliver = HandoverStep::Deliver { successor: new.node().node_id() };
+    server.node().operator().gateway().unwrap().hand_over_board(id, deliver).await.unwrap();
+    assert_eq!(received(&mut panel).await, ["meter/power 1"]);
+    assert_eq!(received(&mut persistent("logger").to(&new).await).await, ["meter/power 0", "meter/power 1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_power_cut_during_the_handover_loses_none_of_the_first_readings() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
