@@ -292,7 +292,7 @@ impl Recorder {
             self.context.metrics.refused.inc();
             return Err(self.context.describe(ledger, refusal, reader));
         }
-        // Remote nodes do their own deduplication by message id. The live copy must not overtake their unrouted messages either.
+        // Remote nodes deduplicate by message id. An unrouted queue keeps a duplicate, so that its live copy has a position.
         let matched = readers.len();
         readers.retain(|id| match ledger.reader(*id) {
             Some(reader)

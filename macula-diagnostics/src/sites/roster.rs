@@ -241,7 +241,7 @@ impl Roster {
         others.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Returns the absent nodes, starting with those about which least is known.
+    /// Returns the absent nodes, starting with those whose last sighting is missing or approximate.
     pub fn absent(&self) -> Vec<NodeId> {
         let mut absent: Vec<_> = self.entries.iter().filter(|(_, entry)| entry.presence.is_none()).collect();
         macula_proto::sort::by_key(&mut absent, |(_, entry)| {

@@ -40,7 +40,7 @@ impl Lookups {
         tokio::spawn(boxed(self.track_lookup(session.clone(), served.cancelled_owned())))
     }
 
-    /// Makes the claims of a session from a replaced board, which a restart repeats until they are served.
+    /// Claims the messages for an imported session. If the node stops first, the claims are repeated at its next start.
     pub(super) fn claim_for_import(&self, session: &Arc<Session>, subscriptions: &[Arc<Subscription>]) {
         self.host.node().operator().proxy().begin_handover();
         let durable = subscriptions.iter().filter(|subscription| subscription.is_durable());

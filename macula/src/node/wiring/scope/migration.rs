@@ -25,7 +25,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delays between attempts. They do not grow while the node is offline.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_hours(6));
 
-/// Maximum delay that a change of the members cuts short.
+/// Backoff delay above which a membership change no longer triggers an early retry.
 const EARLY_RETRY_MAX: Duration = Duration::from_mins(3);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
