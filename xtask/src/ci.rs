@@ -1,8 +1,9 @@
-//! `cargo xtask ci`: everything a change must pass, cheapest first. `cargo xtask test` is a part of it.
+//! `cargo xtask ci`: everything a change must pass. `cargo xtask test` is a part of it.
 //!
-//! All steps but `defaults` use the features in `.cargo/features`, so they reuse the artifacts of `cargo run` and
-//! `cargo test`. They deny warnings by argument, because `RUSTFLAGS` would force a rebuild.
+//! The tests use the features in `.cargo/features`, so they reuse the artifacts of `cargo run` and `cargo test`. The lints
+//! run beside them. They deny warnings without `RUSTFLAGS`, which would force a rebuild.
 
+mod background;
 mod catalogue;
 pub(crate) mod changed;
 mod incremental;
@@ -40,14 +41,16 @@ pub(crate) fn test(root: &Path) -> Result<(), String> {
 /// Runs all steps and prints a summary.
 pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
     let workspace = ["--workspace".to_owned()];
-    let mut all = vec![
-        steps::format(),
-        steps::tidy(),
-        steps::clippy(&workspace),
+    let lints = vec![
+        ("clippy", steps::clippy(&workspace)),
         // The program as `cargo install` builds it, without the features that only tests enable.
-        CargoRun::new("check --package macula-ctl --locked").denying_warnings().step("defaults"),
-        steps::build(&workspace),
+        (
+            "defaults",
+            CargoRun::new("check --package macula-ctl --locked").env("CARGO_BUILD_WARNINGS", "deny"),
+        ),
+        ("docs", CargoRun::new("doc --workspace --no-deps --locked").env("RUSTDOCFLAGS", "-Dwarnings")),
     ];
+    let mut all = vec![steps::format(), steps::tidy(), steps::build(&workspace)];
     if !options.without_fast_tests {
         all.push(tiers::fast());
     }
@@ -59,10 +62,10 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
         Step::suite("clients", clients::missing(), clients::step),
         Step::suite("plugins", plugins::missing(), plugins::step),
         CargoRun::new("test --doc --workspace --locked").counting_tests().step("doctests"),
-        CargoRun::new("doc --workspace --no-deps --locked").env("RUSTDOCFLAGS", "-Dwarnings").step("docs"),
     ]);
     slowest::clear(root);
-    let report = incremental::without_new_caches(root, || steps::run(root, all, options.keep_going));
+    let report =
+        incremental::without_new_caches(root, || steps::run_with_lints(root, all, lints, options.keep_going));
     slowest::print(root);
     report.finish("ci")
 }

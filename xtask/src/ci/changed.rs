@@ -29,7 +29,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
         println!("no crate differs from {}", options.commit);
     } else {
         let selection: Vec<_> = changed.iter().map(|name| format!("--package={name}")).collect();
-        all.push(steps::clippy(&selection));
+        all.push(steps::clippy(&selection).step("clippy"));
         all.push(steps::build(&selection));
         all.push(steps::tests(steps::has_nextest(root), &selection, "quick"));
     }

@@ -1,10 +1,12 @@
 //! The steps that `ci` and `check` share, and the loop that runs them.
 
 use std::path::Path;
+use std::process::Command;
+use std::thread;
 use std::time::Instant;
 
 use super::report::Report;
-use super::requirements;
+use super::{background, requirements};
 use crate::command::{cargo, output, shown, watch};
 use crate::tally::Tally;
 
@@ -29,8 +31,6 @@ pub(super) struct CargoRun {
     env: Option<(&'static str, &'static str)>,
     /// Whether the run fails unless it prints a summary of tests.
     runs_tests: bool,
-    /// Whether the run fails if the compiler prints a warning.
-    denies_warnings: bool,
 }
 
 /// Runs `steps` in order. Stops at the first failure unless `keep_going` is set.
@@ -55,6 +55,35 @@ pub(super) fn run(root: &Path, steps: Vec<Step>, keep_going: bool) -> Report {
     report
 }
 
+/// Like [`run`], while the named `lints` run in the [background]. Their output follows that of the steps, and a failure on
+/// one side does not stop the other.
+pub(super) fn run_with_lints(
+    root: &Path,
+    steps: Vec<Step>,
+    lints: Vec<(&'static str, CargoRun)>,
+    keep_going: bool,
+) -> Report {
+    thread::scope(|scope| {
+        let linted = scope.spawn(|| {
+            let lint = |(name, cargo): (_, CargoRun)| {
+                let begun = Instant::now();
+                let (outcome, printed) = background::run(root, name, &cargo.command(root));
+                (name, outcome, printed, begun.elapsed())
+            };
+            lints.into_iter().map(lint).collect::<Vec<_>>()
+        });
+        let mut report = run(root, steps, keep_going);
+        if !linted.is_finished() {
+            println!("\nwaiting for the steps in the background");
+        }
+        for (name, outcome, printed, took) in linted.join().expect("running a command does not panic") {
+            print!("\n==> {name} (in the background)\n{printed}");
+            report.add(name, outcome, Tally::default(), took);
+        }
+        report
+    })
+}
+
 pub(super) fn format() -> Step {
     // `--all` does not reach the benchmark's clients, which are outside the workspace.
     CargoRun::new("fmt --all --check -- xtask/bench/peers/src/main.rs").step("format")
@@ -64,9 +93,9 @@ pub(super) fn tidy() -> Step {
     Step::check("tidy", crate::tidy::run)
 }
 
-/// Returns the step that lints the packages which the cargo arguments in `selection` name.
-pub(super) fn clippy(selection: &[String]) -> Step {
-    CargoRun::new("clippy --all-targets --locked").args(selection).args(["--", "-Dwarnings"]).step("clippy")
+/// Returns the run that lints the packages which the cargo arguments in `selection` name.
+pub(super) fn clippy(selection: &[String]) -> CargoRun {
+    CargoRun::new("clippy --all-targets --locked").args(selection).args(["--", "-Dwarnings"])
 }
 
 /// Returns the step that builds the tests of `selection`, and the examples, which some tests run.
@@ -108,12 +137,7 @@ impl Step {
 impl CargoRun {
     /// Creates a run with the space-separated `arguments`.
     pub(super) fn new(arguments: &str) -> Self {
-        Self {
-            arguments: arguments.split(' ').map(str::to_owned).collect(),
-            env: None,
-            runs_tests: false,
-            denies_warnings: false,
-        }
+        Self { arguments: arguments.split(' ').map(str::to_owned).collect(), env: None, runs_tests: false }
     }
 
     pub(super) fn args(mut self, more: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
@@ -129,31 +153,27 @@ impl CargoRun {
         Self { runs_tests: true, ..self }
     }
 
-    pub(super) fn denying_warnings(self) -> Self {
-        Self { denies_warnings: true, ..self }
-    }
-
     pub(super) fn step(self, name: &'static str) -> Step {
         Step { name, action: Action::Cargo(self), missing: Vec::new() }
     }
 
-    pub(super) fn run(self, root: &Path) -> (Result<(), String>, Tally) {
+    fn command(&self, root: &Path) -> Command {
         let mut command = cargo(root, &[]);
-        command.args(self.arguments).envs(self.env);
+        command.args(&self.arguments).envs(self.env);
+        command
+    }
+
+    pub(super) fn run(self, root: &Path) -> (Result<(), String>, Tally) {
+        let command = self.command(root);
         println!("{}", shown(&command));
         let mut tests = None;
-        let mut has_warned = false;
         let mut outcome = watch(command, |line| {
-            has_warned |= line.contains(" generated ") && line.contains("warning");
             if let Some(some) = Tally::of_line(line) {
                 *tests.get_or_insert_default() += some;
             }
         });
         if outcome.is_ok() && self.runs_tests && tests.is_none() {
             outcome = Err("no summary of tests was printed, so nothing shows that they ran".into());
-        }
-        if outcome.is_ok() && self.denies_warnings && has_warned {
-            outcome = Err("the compiler printed warnings".into());
         }
         (outcome, tests.unwrap_or_default())
     }
@@ -174,6 +194,15 @@ mod tests {
         assert_eq!(commands[0], "test --no-run --locked --workspace", "the examples are built first");
         assert!(commands[1].starts_with("test --tests --workspace"), "{commands:?}");
         assert!(commands[1].contains(" -- --include-ignored"), "{commands:?}");
+    }
+
+    #[test]
+    fn a_failed_lint_fails_the_run_without_stopping_the_steps() {
+        let steps = vec![Step::check("step", |_| Ok(()))];
+        let lints =
+            vec![("test-bad", CargoRun::new("--no-such-flag")), ("test-good", CargoRun::new("--version"))];
+        let report = run_with_lints(&crate::command::workspace_root(), steps, lints, false);
+        assert!(report.last_line("ci").starts_with("ci: 2 steps passed, 1 failed (test-bad), 0 skipped"));
     }
 
     #[test]
