@@ -113,6 +113,9 @@ pub(crate) struct Timeline {
     is_plausible: bool,
     /// The latest certain time of an earlier run, until the system clock is set.
     passed: u64,
+    /// Whether the confirmed correction was taken from a single reading with an unknown delay. An outage may have held
+    /// that up, so the confirmation only lasts while another reading can correct it.
+    is_provisional: bool,
 }
 
 impl Timeline {
@@ -126,6 +129,7 @@ impl Timeline {
             trust,
             is_plausible: false,
             passed: written_at,
+            is_provisional: false,
         };
         timeline.follow_wall_clock(now, written_at.saturating_sub(SETBACK_MAX_MS));
         // A restart does not correct a clock.
@@ -139,6 +143,7 @@ impl Timeline {
         if (-TOLERANCE_MS..=TOLERANCE_MS).contains(&step) {
             return;
         }
+        self.current = self.settled();
         // A step does not change times that were right. The machine may have been suspended, which stops the timer.
         if self.current.is_trusted || self.current.is_confirmed {
             self.past.push(self.current);
@@ -149,6 +154,11 @@ impl Timeline {
         self.passed = 0;
         self.follow_wall_clock(now, 0);
         self.current.is_trusted |= step > 0 && self.is_plausible && self.trust != ClockTrust::Never;
+    }
+
+    /// Returns the current period as it applies once it has ended.
+    const fn settled(&self) -> Period {
+        Period { is_confirmed: self.current.is_confirmed && !self.is_provisional, ..self.current }
     }
 
     /// `passed` is a time that is known to have passed, in Unix milliseconds.
@@ -172,7 +182,8 @@ impl Timeline {
             self.current.correction = self.wall_lead;
             self.current.is_trusted = true;
         }
-        if !self.current.is_trusted && !peer.agrees_with(self.current) {
+        let is_taken = !self.current.is_trusted && !peer.agrees_with(self.current);
+        if is_taken {
             self.current.correction = peer.low;
             self.current.is_confirmed = false;
         }
@@ -181,6 +192,7 @@ impl Timeline {
             return;
         }
         if peer.confirms(self.current) {
+            self.is_provisional = is_taken && !peer.is_prompt();
             self.current.is_confirmed = true;
             self.current.is_disputed = false;
         } else if !peer.agrees_with(self.current) {
@@ -289,13 +301,14 @@ impl Timeline {
         timer: UnixMillis,
         has_entries: impl FnOnce() -> bool,
     ) -> Option<Vec<u8>> {
-        if self.stored.replace(self.current) == Some(self.current) {
+        let current = self.settled();
+        if self.stored.replace(current) == Some(current) {
             return None;
         }
         let kept = if has_entries() { PERIODS_MAX } else { 0 };
         self.past.drain(..self.past.len().saturating_sub(kept));
         let now = self.now(timer);
-        let periods = [&self.past[..], &[self.current]].concat();
+        let periods = [&self.past[..], &[current]].concat();
         // A further restart must not make a clock trusted that has gone back.
         let passed = if self.current.is_trusted { 0 } else { self.passed };
         let written_at = if now.is_uncertain { passed } else { now.at.0 };
@@ -334,6 +347,11 @@ impl PeerClock {
     /// Assumes that the reading has arrived promptly.
     pub(crate) fn without_delay(self) -> Self {
         Self { high: self.high.min(self.low.saturating_add(TOLERANCE_MS / 2)), ..self }
+    }
+
+    /// Returns whether the reading is known to have arrived in time to confirm a clock.
+    const fn is_prompt(self) -> bool {
+        self.high.abs_diff(self.low) as u128 <= CONFIRMATION_DELAY_MAX.as_millis()
     }
 
     /// Returns whether a time was still in the peer's future.
@@ -499,6 +517,35 @@ mod tests {
             let peer = meet(&mut timeline, wall, NOW);
             assert_eq!(date(&timeline, wall, peer), Ok(NOW));
         }
+    }
+
+    /// Returns a board that has taken the time from a digest, which an outage has held up for 5 s.
+    fn board_after_late_digest() -> Timeline {
+        let mut timeline = start(0, Unknown);
+        timeline.compare(PeerClock::new(UnixMillis(0), UnixMillis(NOW - 5_000), Duration::from_secs(10)));
+        timeline
+    }
+
+    #[test]
+    fn a_step_does_not_make_the_time_of_a_late_digest_final() {
+        let mut timeline = board_after_late_digest();
+        timeline.advance(reading(10, HOUR));
+        let peer = meet(&mut timeline, 20, NOW + 20);
+        assert_eq!(date(&timeline, 5, peer), Ok(NOW + 5));
+    }
+
+    #[test]
+    fn the_time_of_a_digest_is_certain_after_a_restart_only_if_another_reading_has_confirmed_it() {
+        let after_restart = |timeline: &mut Timeline| {
+            let stored = timeline.take_change(UnixMillis(10), || true).unwrap();
+            date(&Timeline::new(&stored, 2, reading(0, 0), Unknown), 0, Recipient::Peer(None))
+        };
+        let mut timeline = board_after_late_digest();
+        assert_eq!(after_restart(&mut timeline), Err(NOW - 5_000));
+        for _ in 0..2 {
+            timeline.compare(PeerClock::new(UnixMillis(10), UnixMillis(NOW + 10), Duration::from_secs(10)));
+        }
+        assert_eq!(after_restart(&mut timeline), Ok(NOW));
     }
 
     #[test]
