@@ -5,8 +5,8 @@ use std::time::Duration;
 use macula::gateway::HandoverStep;
 use macula::membership::{Event, EventReceiver};
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
-use macula::{Node, NodeId, WeakNode};
-use tokio::time::timeout;
+use macula::{Error, Node, NodeId, WeakNode};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::AssignmentStatus;
 use crate::request::{self, ASSIGNMENT_ROUTE};
@@ -14,31 +14,69 @@ use crate::request::{self, ASSIGNMENT_ROUTE};
 /// Interval between checks of the boards that replace others.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Time for which a new board's settings wait while it fails to take its sessions. It may need the settings for that.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Returns whether a board has yet to put its part of the fleet file into force.
 pub(crate) type LacksSettings<'a> = &'a (dyn Fn(&Node, NodeId) -> bool + Sync);
 
 /// Checks the marked boards until the node is dropped.
 pub(crate) async fn run(node: &WeakNode, lacks_settings: LacksSettings<'_>) {
     let mut assigned = Vec::new();
-    while let Some(node) = node.upgrade() {
-        let marked = node.operator().mesh().replaced_boards();
-        let events = node.member_events();
-        replace_boards(node, lacks_settings, &mut assigned).await;
+    while let Some(strong) = node.upgrade() {
+        let marked = strong.operator().mesh().replaced_boards();
+        let events = strong.member_events();
+        replace_boards(strong, lacks_settings, &mut assigned).await;
         // A board uploads its sessions as it stops, and their clients may be about to get newer messages from the new one.
-        let _ = timeout(REPLACEMENT_INTERVAL, departure(events, &marked)).await;
+        let _ = timeout(REPLACEMENT_INTERVAL, board_change(node, events, &marked)).await;
     }
 }
 
-/// Waits until one of the `boards` leaves the mesh or is declared dead.
-async fn departure(mut events: EventReceiver, boards: &[(NodeId, String)]) {
+/// Waits until a board of one of the `marked` sites joins or leaves the mesh, or is declared dead.
+async fn board_change(node: &WeakNode, mut events: EventReceiver, marked: &[(NodeId, String)]) {
     while let Ok(event) = events.recv().await {
-        if let Event::Left(member) | Event::Confirmed(member) = event
-            && boards.iter().any(|(id, _)| *id == member.id())
+        if let Event::Joined(member) | Event::Left(member) | Event::Confirmed(member) = event
+            && node
+                .upgrade()
+                .is_some_and(|node| marked.iter().any(|(_, it)| is_named(&node, member.id(), it)))
         {
             return;
         }
     }
     std::future::pending::<()>().await;
+}
+
+/// Gives `board` the sessions of the absent boards that it replaces. Its users must follow these, so that no device finds
+/// its session missing.
+pub(crate) async fn deliver_sessions_to(node: &Node, board: NodeId) {
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
+    for (old, name) in node.operator().mesh().replaced_boards() {
+        while successor(node, old, &name) == Some(board)
+            && !is_member(node, old)
+            && deliver_sessions(node, old, board).await.is_err()
+            && Instant::now() < deadline
+        {
+            sleep(DELIVERY_TIMEOUT / 20).await;
+        }
+    }
+}
+
+async fn deliver_sessions(node: &Node, old: NodeId, successor: NodeId) -> Result<(), Error> {
+    let Some(gateway) = node.operator().gateway() else { return Ok(()) };
+    gateway.hand_over_board(old, HandoverStep::Deliver { successor }).await.map(drop)
+}
+
+/// Returns the member that replaces the board `old` of the site `name`.
+fn successor(node: &Node, old: NodeId, name: &str) -> Option<NodeId> {
+    node.operator().mesh().boards_named(name).into_iter().find(|id| *id != old && is_member(node, *id))
+}
+
+fn is_named(node: &Node, board: NodeId, name: &str) -> bool {
+    node.operator().mesh().boards_named(name).contains(&board)
+}
+
+fn is_member(node: &Node, id: NodeId) -> bool {
+    node.members().iter().any(|member| member.id() == id)
 }
 
 /// Retires each marked board whose successor has its settings and the scope's retained values. `assigned` are the
@@ -49,16 +87,11 @@ async fn replace_boards(node: Node, lacks_settings: LacksSettings<'_>, assigned:
     let has_sessions =
         |id| operator.backlogs().iter().any(|it| it.owner == id && it.name == GATEWAY_SUBSCRIPTION);
     for (old, name) in mesh.replaced_boards() {
-        let is_successor = |id: &NodeId| *id != old && node.members().iter().any(|member| member.id() == *id);
-        let Some(new) = mesh.boards_named(&name).into_iter().find(is_successor) else { continue };
+        let Some(new) = successor(&node, old, &name) else { continue };
         // A board that is still running keeps its sessions and its commands until it is retired.
-        let is_absent = node.members().iter().all(|member| member.id() != old);
-        if has_sessions(old) && is_absent {
+        if has_sessions(old) && !is_member(&node, old) {
             // The messages in its sessions are older than those in its backlog. It has further ones if it has returned.
-            if let Some(gateway) = operator.gateway()
-                && let Err(error) =
-                    gateway.hand_over_board(old, HandoverStep::Deliver { successor: new }).await
-            {
+            if let Err(error) = deliver_sessions(&node, old, new).await {
                 tracing::info!(%name, %error, "could not give a new board the old one's sessions; retrying");
                 continue;
             }

@@ -203,6 +203,9 @@ impl Rollout {
     }
 
     async fn request_site(self: Arc<Self>, node: Node, id: NodeId, body: Option<Vec<u8>>) {
+        if body.is_some() {
+            replacement::deliver_sessions_to(&node, id).await;
+        }
         let response = request::send(&node, id, ASSIGNMENT_ROUTE, body).await.and_then(|body| {
             let status: AssignmentStatus =
                 serde_json::from_slice(&body).map_err(|_| RequestError::Unreachable)?;

@@ -167,6 +167,11 @@ fn commands_in_the_sessions_of_a_working_board_are_shown_and_handed_over() {
     user.json(&["publish", "sites/van/command/valve", "close", "--ack"]);
 
     let _new = board(&user, "new", "van");
+    user.wait_for(&["--node", "new", "user", "list"], "the users", |users| {
+        users.to_string().contains("sensor")
+    });
+    let waiting = &user.json(&["--node", "new", "outbox"])["sessions"];
+    assert!(waiting[0]["messages"].as_u64() > Some(0), "the session precedes its user: {waiting}");
     user.wait_for(&["sites", "--cached"], "the retirement", |sites| {
         !sites.to_string().contains("is_being_replaced")
     });

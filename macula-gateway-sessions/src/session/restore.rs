@@ -132,9 +132,7 @@ impl Sessions {
             state.spill.pause();
             tokio::spawn(boxed(self.clone().resume_fetching(session.clone(), holders)));
         }
-        if record.is_importing {
-            state.pending.is_importing = true;
-        }
+        state.pending.is_importing = record.is_importing;
         state.refill_from_spill();
         state.changed();
         let subscriptions: Vec<Arc<Subscription>> =

@@ -381,17 +381,41 @@ async fn new_sessions_get_the_readings_of_their_own_board_in_order() {
     }
 }
 
+/// Runs a marked board until it has handed over the session of a logger.
+async fn stopped_board(world: &World, server: &TestGateway, lan: &MemoryUdp) -> NodeId {
+    let old = settled(board(world, lan, "old").ticket(&ticket(server, lan).await)).await;
+    drop(subscriber(&old, persistent("logger"), "meter/+").await);
+    let id = old.node().node_id();
+    mark(server, id).await;
+    sleep(10 * SECOND).await;
+    stop(old, lan).await;
+    id
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_connects_as_the_new_board_starts_gets_its_session() {
+    let (world, server) = World::start().await;
+    let lan = world.lan(1);
+    let old = stopped_board(&world, &server, &lan).await;
+    let new = new_board(&world, &server, &lan).await;
+    publish(&new, 0, &["meter/power 0"]).await;
+    let (mut logger, ()) = tokio::join!(persistent("logger").to(&new), async {
+        sleep(2 * SECOND).await;
+        let successor = new.node().node_id();
+        let operator = server.node().operator();
+        operator.gateway().unwrap().hand_over_board(old, HandoverStep::Deliver { successor }).await.unwrap();
+        operator.assign_durable(server.node().realm(), old, GATEWAY_SUBSCRIPTION, successor).await.unwrap();
+    });
+    publish(&new, 0, &["meter/power 1"]).await;
+    assert_eq!(received(&mut logger).await, ["meter/power 0", "meter/power 1"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_handed_over_session_gets_the_first_readings_of_the_new_board() {
     for handover_at in [1, 4, 30] {
         let (world, server) = World::start().await;
         let lan = world.lan(1);
-        let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
-        drop(subscriber(&old, persistent("logger"), "meter/+").await);
-        let id = old.node().node_id();
-        mark(&server, id).await;
-        sleep(10 * SECOND).await;
-        stop(old, &lan).await;
+        let id = stopped_board(&world, &server, &lan).await;
 
         let new = new_board(&world, &server, &lan).await;
         let readings = Vec::from_iter((0..80).map(|number| format!("meter/power {number}")));
@@ -443,12 +467,7 @@ async fn a_handover_gives_other_sessions_no_earlier_readings() {
 async fn a_power_cut_during_the_handover_loses_none_of_the_first_readings() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
-    let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
-    drop(subscriber(&old, persistent("logger"), "meter/+").await);
-    let id = old.node().node_id();
-    mark(&server, id).await;
-    sleep(10 * SECOND).await;
-    stop(old, &lan).await;
+    let id = stopped_board(&world, &server, &lan).await;
 
     let new = settled(board(&world, &lan, "new").ticket(&ticket(&server, &lan).await)).await;
     let readings = ["meter/power 0", "meter/power 1", "meter/power 2"];
