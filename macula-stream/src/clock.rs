@@ -151,9 +151,10 @@ impl MessageClock {
         (reference > 0).then(|| PeerClock::replied(self.timer.unix(), UnixMillis(reference), round_trip))
     }
 
-    /// Interprets the reference in a digest, whose delay is unknown.
-    pub(crate) fn read_digest(&self, reference: u64) -> Option<PeerClock> {
-        (reference > 0).then(|| PeerClock::new(self.timer.unix(), UnixMillis(reference), DIGEST_DELAY_MAX))
+    /// Interprets the reference in a digest, whose delay only the age of its connection limits.
+    pub(crate) fn read_digest(&self, reference: u64, connection_age: Duration) -> Option<PeerClock> {
+        let clock = PeerClock::new(self.timer.unix(), UnixMillis(reference), DIGEST_DELAY_MAX);
+        (reference > 0).then(|| clock.on_connection(connection_age))
     }
 
     /// Lets a peer withdraw the confirmation of this node's clock, even if another one has given it.
@@ -293,7 +294,7 @@ mod tests {
         let reply = || clock.compare(server, clock.read_reply(timer.unix().0 + 8_000, Duration::ZERO));
         reply();
         let lead = clock.lead_of(&server);
-        clock.observe(server, clock.read_digest(timer.unix().0));
+        clock.observe(server, clock.read_digest(timer.unix().0, Duration::MAX));
         assert_ne!(clock.lead_of(&server), lead);
         reply();
         assert!(clock.now().is_uncertain);

@@ -58,6 +58,8 @@ pub(crate) struct PeerClock {
     read_at: UnixMillis,
     /// Whether that is known to have been held up on its way.
     is_stale: bool,
+    /// Whether it is known to have arrived within [`CONFIRMATION_DELAY_MAX`].
+    is_prompt: bool,
     /// Whether the peer is a site, and this node is none.
     is_subordinate: bool,
 }
@@ -192,7 +194,7 @@ impl Timeline {
             return;
         }
         if peer.confirms(self.current) {
-            self.is_provisional = is_taken && !peer.is_prompt();
+            self.is_provisional = is_taken && !peer.is_prompt;
             self.current.is_confirmed = true;
             self.current.is_disputed = false;
         } else if !peer.agrees_with(self.current) {
@@ -327,7 +329,13 @@ impl PeerClock {
     pub(crate) fn new(timer: UnixMillis, theirs: UnixMillis, delay: Duration) -> Self {
         let low = difference(theirs, timer);
         let high = low.saturating_add_unsigned(delay.as_millis() as u64);
-        Self { low, high, read_at: theirs, is_stale: false, is_subordinate: false }
+        let is_prompt = delay <= CONFIRMATION_DELAY_MAX;
+        Self { low, high, read_at: theirs, is_stale: false, is_prompt, is_subordinate: false }
+    }
+
+    /// Records that the reading has arrived on a connection of this `age`, which limits its delay.
+    pub(crate) fn on_connection(self, age: Duration) -> Self {
+        Self { is_prompt: age <= CONFIRMATION_DELAY_MAX, ..self }
     }
 
     /// Like [`new`](Self::new), for the reply to a request that was sent `round_trip` ago.
@@ -347,11 +355,6 @@ impl PeerClock {
     /// Assumes that the reading has arrived promptly.
     pub(crate) fn without_delay(self) -> Self {
         Self { high: self.high.min(self.low.saturating_add(TOLERANCE_MS / 2)), ..self }
-    }
-
-    /// Returns whether the reading is known to have arrived in time to confirm a clock.
-    const fn is_prompt(self) -> bool {
-        self.high.abs_diff(self.low) as u128 <= CONFIRMATION_DELAY_MAX.as_millis()
     }
 
     /// Returns whether a time was still in the peer's future.

@@ -86,6 +86,7 @@ struct Peer {
     applies_amendments: bool,
     needs_comparison: bool,
     is_comparing: bool,
+    connected_at: Instant,
     /// The start of the first push since one has last ended.
     pushing_since: Option<Instant>,
 }
@@ -147,6 +148,7 @@ impl<T: Transport> Gossip<T> {
                         applies_amendments,
                         needs_comparison,
                         is_comparing,
+                        connected_at: Instant::now(),
                         pushing_since: None,
                     },
                 );
@@ -303,7 +305,8 @@ impl<T: Transport> Gossip<T> {
             }
             let theirs: wire::DurableDigest = first.header()?;
             let clock = &self.sources.context.message_clock;
-            clock.observe(from, clock.read_digest(theirs.unix_ms));
+            let connection_age = self.state.peers.lock().get(&from).map(|peer| peer.connected_at.elapsed());
+            clock.observe(from, clock.read_digest(theirs.unix_ms, connection_age.unwrap_or_default()));
             if theirs.is_restored {
                 self.sources.context.store.ledger().restored_peers.insert(from);
             }
