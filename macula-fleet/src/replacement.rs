@@ -6,7 +6,7 @@ use macula::gateway::HandoverStep;
 use macula::membership::{Event, EventReceiver};
 use macula::pubsub::durable::GATEWAY_SUBSCRIPTION;
 use macula::{Error, Node, NodeId, WeakNode};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::AssignmentStatus;
 use crate::request::{self, ASSIGNMENT_ROUTE};
@@ -14,8 +14,11 @@ use crate::request::{self, ASSIGNMENT_ROUTE};
 /// Interval between checks of the boards that replace others.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time for which a new board's settings wait while it fails to take its sessions. It may need the settings for that.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time for which a new board's settings wait for its sessions. It refuses its devices meanwhile, and may need the
+/// settings to take the sessions.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns whether a board has yet to put its part of the fleet file into force.
 pub(crate) type LacksSettings<'a> = &'a (dyn Fn(&Node, NodeId) -> bool + Sync);
@@ -49,16 +52,18 @@ async fn board_change(node: &WeakNode, mut events: EventReceiver, marked: &[(Nod
 /// Gives `board` the sessions of the absent boards that it replaces. Its users must follow these, so that no device finds
 /// its session missing.
 pub(crate) async fn deliver_sessions_to(node: &Node, board: NodeId) {
-    let deadline = Instant::now() + DELIVERY_TIMEOUT;
-    for (old, name) in node.operator().mesh().replaced_boards() {
-        while successor(node, old, &name) == Some(board)
-            && !is_member(node, old)
-            && deliver_sessions(node, old, board).await.is_err()
-            && Instant::now() < deadline
-        {
-            sleep(DELIVERY_TIMEOUT / 20).await;
+    let delivering = async {
+        for (old, name) in node.operator().mesh().replaced_boards() {
+            while successor(node, old, &name) == Some(board)
+                && !is_member(node, old)
+                && deliver_sessions(node, old, board).await.is_err()
+            {
+                sleep(RETRY_DELAY).await;
+            }
         }
-    }
+    };
+    // `run` delivers the rest.
+    let _ = timeout(DELIVERY_TIMEOUT, delivering).await;
 }
 
 async fn deliver_sessions(node: &Node, old: NodeId, successor: NodeId) -> Result<(), Error> {

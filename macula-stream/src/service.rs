@@ -358,11 +358,6 @@ impl<T: Transport> Durable<T> {
         self.parts.replacement.is_replacement(realm)
     }
 
-    /// Waits for up to 4 s after this node's start, while it may be about to get the sessions of a board that it replaces.
-    pub async fn await_handover(&self) {
-        boxed(self.parts.replacement.await_sessions(&self.parts.recorder.unrouted)).await;
-    }
-
     /// Sets the function that returns the old and the new board of each replacement in which a node takes part.
     ///
     /// The messages for the new board's proxy then wait until this node has assigned it the old board's backlog, and it has

@@ -62,9 +62,6 @@ impl Sessions {
         let is_complete =
             known.as_ref().is_some_and(|session| session.state.lock().ownership.is_complete_replica());
         let (found, have_all_answered) = self.replication().find(&name, known.is_some()).await;
-        if known.is_none() && found.is_empty() {
-            self.node().operator().proxy().await_handover().await;
-        }
         self.adopt(&name, is_complete, found).await;
         have_all_answered
     }

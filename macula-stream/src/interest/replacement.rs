@@ -16,20 +16,14 @@ use tokio::time::{Instant, sleep};
 use super::announcement::Announcement;
 use super::assignment::{Assignment, Assignments};
 use super::registry::{Registry, find_subscription};
-use crate::boundary::Side;
 use crate::context::DeliveryContext;
 use crate::names::GATEWAY_SUBSCRIPTION;
 use crate::store::{Destination, ReaderId, node_key};
 use crate::unclaimed::{self, UnclaimedQueues};
-use crate::unrouted::Unrouted;
 
 /// Maximum time for which publishers wait until a new board is assigned its predecessor's backlog. It may instead be a
 /// further gateway of its scope.
 const ASSIGNMENT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time after its start during which a board may be about to get its predecessor's sessions. Clients wait for them, and some give up
-/// on a connection after 5 s.
-const SESSIONS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Maximum time for which a publisher holds back the messages for a board that it can reach.
 const HOLD_TIMEOUT: Duration = Duration::from_mins(5);
@@ -45,7 +39,6 @@ pub(crate) struct Replacement {
     registry: Arc<Registry>,
     assignments: Arc<Assignments>,
     unclaimed: Arc<UnclaimedQueues>,
-    started_at: Instant,
     /// The time at which a publisher first had to [wait](Self::await_assignment) for this board to replace another.
     assignment_awaited_since: OnceLock<Instant>,
     proxy_paused_until: Mutex<Option<Instant>>,
@@ -61,7 +54,6 @@ impl Replacement {
             registry: assignments.registry.clone(),
             assignments,
             unclaimed,
-            started_at: Instant::now(),
             assignment_awaited_since: OnceLock::new(),
             proxy_paused_until: Mutex::default(),
             lookup: OnceLock::new(),
@@ -147,18 +139,6 @@ impl Replacement {
         while self.context.matcher.boundary.0.is_some()
             && self.may_have_predecessor()
             && self.assignment_awaited_since.get_or_init(Instant::now).elapsed() < ASSIGNMENT_TIMEOUT
-        {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits briefly for the sessions of a predecessor, which a server delivers before it assigns the backlog. A board that is
-    /// still `unrouted` cannot tell yet whether it has one.
-    pub(crate) async fn await_sessions(&self, unrouted: &Unrouted) {
-        while self.context.matcher.boundary.0.is_some()
-            && self.started_at.elapsed() < SESSIONS_TIMEOUT
-            && (unrouted.is_active_for(Side::Mesh) || self.may_have_predecessor())
-            && !self.is_assigned_a_proxy()
         {
             sleep(POLL_INTERVAL).await;
         }

@@ -295,11 +295,6 @@ impl Proxy<'_> {
         self.node.inner.core.durable.claims_granted().await;
     }
 
-    /// Waits for up to 4 s after this node's start, while it may be about to get the sessions of a board that it replaces.
-    pub async fn await_handover(self) {
-        self.node.inner.core.durable.await_handover().await;
-    }
-
     /// Makes later [claims](Self::claim) include the messages that this node has stored for the board whose sessions it is getting.
     pub fn begin_handover(self) {
         self.node.inner.core.durable.begin_proxy_handover(&self.node.realm());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use macula::data_dir::file::{load_or_quarantine, replace_own};
 use macula::gateway::{HandoverStep, SessionHandover};
 use macula::rpc::CallError;
@@ -17,7 +18,9 @@ use macula_proto::erase::boxed;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::message::{Request, SESSIONS_MAX, SessionCopy, SessionList, TIMEOUT, WantedSessions, send_copy};
+use super::message::{
+    CHUNK_BYTES, Request, SESSIONS_MAX, SessionCopy, SessionList, TIMEOUT, WantedSessions, send_copy,
+};
 use super::records::{BoardRecord, StoredCopy};
 use crate::session::host::Host;
 
@@ -25,6 +28,9 @@ use crate::session::host::Host;
 const DIRECTORY: &str = "handovers";
 
 const RECORD_BYTES_MAX: u64 = 8 << 20;
+
+/// Maximum number of copies that are delivered concurrently.
+const BATCH_SESSIONS_MAX: usize = 32;
 
 pub(super) const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -238,34 +244,45 @@ impl Keeper {
     async fn deliver(&self, id: NodeId, successor: NodeId) -> Result<(), Error> {
         let _delivering = self.delivering.lock().await;
         let name = successor.to_string();
-        let mut due = self.with_board(id, |board| board.record.sessions.clone());
-        due.retain(|session| session.stored.as_ref().is_some_and(|stored| stored.delivered_to != name));
-        for stored in due.into_iter().filter_map(|session| session.stored) {
-            let content = self.read_copy(id, stored.checksum).await;
-            if let Some(content) = &content {
-                let age = Duration::from_millis(unix_millis().saturating_sub(stored.stored_at_ms));
-                let sent =
-                    send_copy(self.host.node(), successor, content, &|chunk| Request::Import { age, chunk })
-                        .await;
-                if let Err(error) = sent {
-                    return if self.gives_up(id, successor) { Ok(()) } else { Err(error) };
+        let sessions = self.with_board(id, |board| board.record.sessions.clone());
+        let mut due = Vec::from_iter(sessions.into_iter().filter_map(|session| session.stored));
+        due.retain(|stored| stored.delivered_to != name);
+        while !due.is_empty() {
+            // A round trip for each session would keep the devices waiting.
+            let mut bytes = 0;
+            let fitting = due.iter().take(BATCH_SESSIONS_MAX).take_while(|stored| {
+                bytes += stored.bytes;
+                bytes <= CHUNK_BYTES as u64
+            });
+            let batch = Vec::from_iter(due.drain(..fitting.count().max(1)));
+            let sent = join_all(batch.iter().map(|stored| self.deliver_copy(id, successor, stored))).await;
+            if sent.iter().any(Result::is_ok) {
+                // After a restart, a repeated delivery is recognized.
+                let _ = self.save(id, None).await;
+            }
+            if let Some(error) = sent.into_iter().find_map(Result::err) {
+                return if self.gives_up(id, successor) { Ok(()) } else { Err(error) };
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends a copy and records that, or forgets it if it is damaged.
+    async fn deliver_copy(&self, id: NodeId, successor: NodeId, stored: &StoredCopy) -> Result<(), Error> {
+        let content = self.read_copy(id, stored.checksum).await;
+        if let Some(content) = &content {
+            let age = Duration::from_millis(unix_millis().saturating_sub(stored.stored_at_ms));
+            send_copy(self.host.node(), successor, content, &|chunk| Request::Import { age, chunk }).await?;
+        }
+        self.with_board(id, |board| {
+            board.failures = None;
+            for session in &mut board.record.sessions {
+                let copy = session.stored.take_if(|it| it.checksum == stored.checksum);
+                if let Some(copy) = copy.filter(|_| content.is_some()) {
+                    session.stored = Some(StoredCopy { delivered_to: successor.to_string(), ..copy });
                 }
             }
-            self.with_board(id, |board| {
-                board.failures = None;
-                for session in &mut board.record.sessions {
-                    let is_same = |it: &StoredCopy| it.checksum == stored.checksum;
-                    session.stored.take_if(|it| content.is_none() && is_same(it));
-                    session
-                        .stored
-                        .iter_mut()
-                        .filter(|it| is_same(it))
-                        .for_each(|it| it.delivered_to.clone_from(&name));
-                }
-            });
-            // After a restart, a repeated delivery is recognized.
-            let _ = self.save(id, None).await;
-        }
+        });
         Ok(())
     }
 

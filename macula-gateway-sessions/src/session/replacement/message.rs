@@ -18,7 +18,7 @@ const COPY_BYTES_MAX: usize = 32 << 20;
 /// Maximum number of sessions in a [`SessionList`], which has to fit into one request.
 pub(super) const SESSIONS_MAX: usize = 4_096;
 
-const CHUNK_BYTES: usize = 128 * 1024;
+pub(super) const CHUNK_BYTES: usize = 128 * 1024;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -88,7 +88,7 @@ pub(super) struct Chunk {
     is_last: bool,
 }
 
-/// Joins the chunks of one copy for each sender.
+/// Joins the chunks of one copy for each sender. Copies that fit into one chunk may be sent concurrently.
 #[derive(Default)]
 pub(super) struct Assembler(Mutex<Vec<(NodeId, Vec<u8>)>>);
 

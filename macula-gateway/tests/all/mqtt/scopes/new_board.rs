@@ -393,21 +393,34 @@ async fn stopped_board(world: &World, server: &TestGateway, lan: &MemoryUdp) -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_connects_as_the_new_board_starts_gets_its_session() {
+async fn many_sessions_reach_the_new_board_in_a_few_round_trips() {
     let (world, server) = World::start().await;
     let lan = world.lan(1);
-    let old = stopped_board(&world, &server, &lan).await;
-    let new = new_board(&world, &server, &lan).await;
-    publish(&new, 0, &["meter/power 0"]).await;
-    let (mut logger, ()) = tokio::join!(persistent("logger").to(&new), async {
-        sleep(2 * SECOND).await;
-        let successor = new.node().node_id();
-        let operator = server.node().operator();
-        operator.gateway().unwrap().hand_over_board(old, HandoverStep::Deliver { successor }).await.unwrap();
-        operator.assign_durable(server.node().realm(), old, GATEWAY_SUBSCRIPTION, successor).await.unwrap();
-    });
-    publish(&new, 0, &["meter/power 1"]).await;
-    assert_eq!(received(&mut logger).await, ["meter/power 0", "meter/power 1"]);
+    let old = settled(board(&world, &lan, "old").ticket(&ticket(&server, &lan).await)).await;
+    let clients = Vec::from_iter((0..40).map(|number| format!("valve{number}")));
+    for client in &clients {
+        drop(subscriber(&old, persistent(client), "valve/set").await);
+    }
+    let id = old.node().node_id();
+    mark(&server, id).await;
+    sleep(10 * SECOND).await;
+    send_commands(&server, 0..2).await;
+    sleep(SECOND).await;
+    stop(old, &lan).await;
+
+    let faults = LineFaults::default();
+    let injected =
+        Injected { network: Some(lan.clone()), line_faults: Some(faults.clone()), ..Injected::default() };
+    let new = board(&world, &lan, "new").injected(injected).ticket(&ticket(&server, &lan).await);
+    let new = settled(new).await;
+    faults.slow(SERVER.parse().unwrap(), SECOND / 4);
+    let deliver = HandoverStep::Deliver { successor: new.node().node_id() };
+    let begun = tokio::time::Instant::now();
+    server.node().operator().gateway().unwrap().hand_over_board(id, deliver).await.unwrap();
+    assert!(begun.elapsed() < 5 * SECOND, "{:?}", begun.elapsed());
+    for client in [&clients[0], &clients[39]] {
+        assert_eq!(received(&mut persistent(client).to(&new).await).await, commands(0..2));
+    }
 }
 
 #[tokio::test(start_paused = true)]
