@@ -72,7 +72,7 @@ async fn deliver_sessions(node: &Node, old: NodeId, successor: NodeId) -> Result
 }
 
 /// Returns the member that replaces the board `old` of the site `name`.
-fn successor(node: &Node, old: NodeId, name: &str) -> Option<NodeId> {
+pub(crate) fn successor(node: &Node, old: NodeId, name: &str) -> Option<NodeId> {
     node.operator().mesh().boards_named(name).into_iter().find(|id| *id != old && is_member(node, *id))
 }
 

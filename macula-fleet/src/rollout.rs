@@ -265,6 +265,11 @@ impl DesiredState {
             sites.push((scope, *id));
             true
         });
+        for (old, name) in node.operator().mesh().replaced_boards() {
+            if let Some(new) = replacement::successor(node, old, &name) {
+                self.sites.pass_stage(old, new);
+            }
+        }
         macula_proto::sort::by(&mut sites, Ord::cmp);
         let mut servers = node.operator().mesh().info().map(|mesh| mesh.holders).unwrap_or_default();
         servers.retain(|id| *id != node.node_id());

@@ -157,6 +157,15 @@ impl Plan {
         self.sites.values().all(|site| !site.is_busy && (site.instance.is_none() || has_outcome(site)))
     }
 
+    /// Gives a board the place in the stage of the absent one that it replaces, which is retired only once this one is current.
+    pub(super) fn pass_stage(&mut self, old: NodeId, new: NodeId) {
+        if self.sites.get(&old).is_some_and(|old| old.instance.is_none() && old.holds_up())
+            && let Some(new) = self.sites.get_mut(&new)
+        {
+            new.is_admitted = true;
+        }
+    }
+
     /// Returns the requests to send now. A stage has `batch` sites, or all of them if that is 0, in the given `order`.
     pub(super) fn steps(&mut self, now: Instant, batch: usize, order: &[NodeId]) -> Vec<(NodeId, Step)> {
         let mut places = match batch {
@@ -244,6 +253,15 @@ mod tests {
         assert!(site.holds_up());
         site.plan("corrected.more-users".into());
         assert!(!site.holds_up());
+    }
+
+    #[test]
+    fn a_board_that_is_switched_off_during_its_stage_passes_it_to_its_successor() {
+        let [old, new] = [0, 1].map(|n| NodeId::from_bytes([n; 32]));
+        let mut plan = restarted([(old, "new.", Pending), (new, "old.users", Current)], &[new]);
+        assert_eq!(plan.steps(Instant::now(), 1, &[old, new]), []);
+        plan.pass_stage(old, new);
+        assert_eq!(plan.steps(Instant::now(), 1, &[old, new]), [(new, Step::Assign)]);
     }
 
     /// Returns the plan of a server that has just started with these reports, and has heard from the `live` sites.
