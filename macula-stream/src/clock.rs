@@ -151,7 +151,7 @@ impl MessageClock {
         (reference > 0).then(|| PeerClock::replied(self.timer.unix(), UnixMillis(reference), round_trip))
     }
 
-    /// Interprets the reference in a digest, whose delay only the age of its connection limits.
+    /// Interprets the reference in a digest. Its delay is unknown, but at most `connection_age`.
     pub(crate) fn read_digest(&self, reference: u64, connection_age: Duration) -> Option<PeerClock> {
         let clock = PeerClock::new(self.timer.unix(), UnixMillis(reference), DIGEST_DELAY_MAX);
         (reference > 0).then(|| clock.on_connection(connection_age))

@@ -58,7 +58,7 @@ pub(crate) struct PeerClock {
     read_at: UnixMillis,
     /// Whether that is known to have been held up on its way.
     is_stale: bool,
-    /// Whether it is known to have arrived within [`CONFIRMATION_DELAY_MAX`].
+    /// Whether the reading is known to have arrived within [`CONFIRMATION_DELAY_MAX`].
     is_prompt: bool,
     /// Whether the peer is a site, and this node is none.
     is_subordinate: bool,
@@ -333,7 +333,7 @@ impl PeerClock {
         Self { low, high, read_at: theirs, is_stale: false, is_prompt, is_subordinate: false }
     }
 
-    /// Records that the reading has arrived on a connection of this `age`, which limits its delay.
+    /// Uses the `age` of the connection as an upper bound on the reading's delay.
     pub(crate) fn on_connection(self, age: Duration) -> Self {
         Self { is_prompt: age <= CONFIRMATION_DELAY_MAX, ..self }
     }

@@ -157,7 +157,8 @@ impl Plan {
         self.sites.values().all(|site| !site.is_busy && (site.instance.is_none() || has_outcome(site)))
     }
 
-    /// Gives a board the place in the stage of the absent one that it replaces, which is retired only once this one is current.
+    /// Admits `new` if the absent board `old` blocks the rollout. Otherwise neither could proceed, since `old` is retired only
+    /// once `new` is current.
     pub(super) fn pass_stage(&mut self, old: NodeId, new: NodeId) {
         if self.sites.get(&old).is_some_and(|old| old.instance.is_none() && old.holds_up())
             && let Some(new) = self.sites.get_mut(&new)

@@ -1,4 +1,4 @@
-//! Runs steps with the processor time that other steps leave idle, as many tests do while they wait for other processes.
+//! Runs lints at idle priority, so that they use the CPU while tests wait for other processes.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -32,7 +32,7 @@ pub(super) fn run(root: &Path, name: &str, command: &Command) -> (Result<(), Str
     (outcome, String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned())
 }
 
-/// Returns `command` behind the first launcher that works here, if any does.
+/// Wraps `command` in the first of the [`LAUNCHERS`] that is available, if any.
 fn lowered(root: &Path, command: &Command) -> Command {
     let works = |launcher: &&[&str]| {
         let trial = Command::new(launcher[0]).args(&launcher[1..]).arg("true").output();
