@@ -170,11 +170,12 @@ fn commands_in_the_sessions_of_a_working_board_are_shown_and_handed_over() {
     user.wait_for(&["--node", "new", "user", "list"], "the users", |users| {
         users.to_string().contains("sensor")
     });
-    let waiting = &user.json(&["--node", "new", "outbox"])["sessions"];
+    let waiting = &user.wait_for(&["--node", "new", "outbox"], "anything", |_| true)["sessions"];
     assert!(waiting[0]["messages"].as_u64() > Some(0), "the session precedes its user: {waiting}");
     user.wait_for(&["sites", "--cached"], "the retirement", |sites| {
         !sites.to_string().contains("is_being_replaced")
     });
+    wait_for_settings(&user, &[("current", 1)]);
     let mut valve = valve("new");
     assert_eq!([valve.receive().1, valve.receive().1], ["open", "close"]);
     assert_eq!(user.json(&["durable", "losses"]), serde_json::json!([]));

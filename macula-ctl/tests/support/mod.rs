@@ -25,6 +25,9 @@ const PROGRAM_VARIABLE: &str = "MACULA_TESTED_CTL";
 /// Number of log lines per node that are printed when a test fails.
 const LINES_SHOWN: usize = 40;
 
+/// Exit code of a command that no node answers.
+const NO_NODE: i32 = 3;
+
 /// A simulated user with a private home directory, which isolates a test's nodes from other tests.
 pub(crate) struct User {
     home: tempfile::TempDir,
@@ -141,10 +144,7 @@ impl User {
 
     /// Runs a command that must succeed, and parses its JSON output.
     pub(crate) fn json(&self, args: &[&str]) -> Value {
-        let outcome = self.ctl(&[args, &["-o", "json"]].concat());
-        assert_eq!(outcome.code(), 0, "{args:?}: {}", outcome.stderr());
-        serde_json::from_str(&outcome.stdout())
-            .unwrap_or_else(|error| panic!("{args:?}: {error}: {outcome:?}"))
+        self.ctl(&[args, &["-o", "json"]].concat()).json(args)
     }
 
     /// Starts a node on a free loopback port and waits until it is ready.
@@ -208,10 +208,14 @@ impl User {
         log
     }
 
-    /// Repeats a command until its JSON output satisfies `is`.
+    /// Repeats a command until its JSON output satisfies `is`. The node may restart meanwhile.
     pub(crate) fn wait_for(&self, args: &[&str], what: &str, is: impl Fn(&Value) -> bool) -> Value {
         blocking::wait_for(&format!("{args:?} reports {what}"), || {
-            let answer = self.json(args);
+            let outcome = self.ctl(&[args, &["-o", "json"]].concat());
+            if outcome.code() == NO_NODE {
+                return Err(outcome.stderr().into());
+            }
+            let answer = outcome.json(args);
             if is(&answer) { Ok(answer) } else { Err(answer) }
         })
     }
@@ -487,5 +491,11 @@ impl Outcome {
 
     pub(crate) fn stderr(&self) -> String {
         String::from_utf8(self.0.stderr.clone()).unwrap()
+    }
+
+    /// Parses the output of the command `args`, which must have succeeded.
+    fn json(&self, args: &[&str]) -> Value {
+        assert_eq!(self.code(), 0, "{args:?}: {}", self.stderr());
+        serde_json::from_str(&self.stdout()).unwrap_or_else(|error| panic!("{args:?}: {error}: {self:?}"))
     }
 }
