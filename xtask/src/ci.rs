@@ -12,9 +12,9 @@ mod requirements;
 mod reuse;
 mod runner;
 mod size;
-mod slow_list;
 mod slowest;
 mod steps;
+mod test_list;
 mod tiers;
 
 use std::path::Path;
@@ -30,6 +30,9 @@ pub(crate) struct Options {
     /// Leave out the tests that `cargo xtask test` runs
     #[arg(long)]
     without_fast_tests: bool,
+    /// Leave out the tests in `.config/long-tests.txt`, and count them as skipped
+    #[arg(long)]
+    without_long_tests: bool,
 }
 
 /// Builds all tests, runs the fast ones and prints a summary.
@@ -55,7 +58,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> Result<(), String> {
         all.push(tiers::fast());
     }
     all.extend([
-        tiers::slow(),
+        if options.without_long_tests { tiers::slow_without_long() } else { tiers::slow() },
         Step::check("reuse", reuse::check),
         Step::check("size", size::check),
         Step::suite("web", web::missing(), web::step),

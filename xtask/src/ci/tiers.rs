@@ -1,4 +1,4 @@
-//! The two steps that divide the Rust tests between them: the fast ones, and those on the [slow list](super::slow_list).
+//! The two steps that divide the Rust tests between them: the fast ones, and those on the [slow list](test_list::SLOW).
 
 use std::path::Path;
 use std::thread::available_parallelism;
@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::catalogue::{self, TestBinary};
 use super::requirements;
 use super::runner::{Runner, Test};
-use super::slow_list::{self, SlowList};
 use super::steps::{CargoRun, Step, has_nextest};
+use super::test_list::{self, TestList};
 use crate::command::target;
 use crate::tally::Tally;
 
@@ -27,7 +27,13 @@ pub(super) fn fast() -> Step {
 }
 
 pub(super) fn slow() -> Step {
-    Step::suite("slow tests", Vec::new(), |root| run_slow(root).unwrap_or_else(not_run))
+    Step::suite("slow tests", Vec::new(), |root| run_slow(root, &TestList::default()).unwrap_or_else(not_run))
+}
+
+pub(super) fn slow_without_long() -> Step {
+    Step::suite("slow tests", Vec::new(), |root| {
+        TestList::read(root, test_list::LONG).and_then(|long| run_slow(root, &long)).unwrap_or_else(not_run)
+    })
 }
 
 fn not_run(problem: String) -> Outcome {
@@ -35,31 +41,34 @@ fn not_run(problem: String) -> Outcome {
 }
 
 fn run_fast(root: &Path) -> Result<Outcome, String> {
-    let list = SlowList::read(root)?;
+    let list = TestList::read(root, test_list::SLOW)?;
     let binaries = catalogue::binaries(root)?;
-    for entry in list.unused(&binaries) {
-        println!("note: no test matches `{entry}` in {}", slow_list::FILE);
+    for file in [test_list::SLOW, test_list::LONG] {
+        for entry in TestList::read(root, file)?.unused(&binaries) {
+            println!("note: no test matches `{entry}` in {file}");
+        }
     }
     let (slow, fast) = divide(&binaries, &list);
     if let Some(package) = untested_package(&slow, &fast) {
-        return Err(format!("{} lists all tests of {package}", slow_list::FILE));
+        return Err(format!("{} lists all tests of {package}", test_list::SLOW));
     }
     println!("running {} tests, and leaving {} that are slow or need other programs", fast.len(), slow.len());
     let logs = target(root).join("tmp");
     Ok(Runner { threads: cores().max(THREADS_MIN), timeout: FAST_TIMEOUT, logs: &logs }.run(&fast))
 }
 
-/// Runs the slow tests, and fails unless all ran whose requirements are met.
-fn run_slow(root: &Path) -> Result<Outcome, String> {
-    let list = SlowList::read(root)?;
+/// Runs the slow tests that are not `omitted`, and fails unless all ran whose requirements are met.
+fn run_slow(root: &Path, omitted: &TestList) -> Result<Outcome, String> {
+    let list = TestList::read(root, test_list::SLOW)?;
     let binaries = catalogue::binaries(root)?;
     let missing = requirements::missing();
     let (slow, _) = divide(&binaries, &list);
-    let (skipped, due): (Vec<_>, Vec<_>) =
-        slow.into_iter().partition(|test| requirements::needs_any(test.name, &missing));
+    let (skipped, due): (Vec<_>, Vec<_>) = slow.into_iter().partition(|test| {
+        requirements::needs_any(test.name, &missing) || omitted.contains(&test.binary.id, test.name)
+    });
     let (mut outcome, tally) = if has_nextest(root) {
         CargoRun::new("nextest run --status-level slow --workspace --locked --no-fail-fast --run-ignored all")
-            .args(["--filterset", &list.nextest_filter(&missing)])
+            .args(["--filterset", &slow_filter(&list, omitted, &missing)])
             .counting_tests()
             .run(root)
     } else {
@@ -75,10 +84,21 @@ fn run_slow(root: &Path) -> Result<Outcome, String> {
     Ok((outcome, Tally { skipped: skipped.len() as u64, ..tally }))
 }
 
-/// Returns the slow and the fast tests.
-fn divide<'a>(binaries: &'a [TestBinary], list: &SlowList) -> (Vec<Test<'a>>, Vec<Test<'a>>) {
+/// Returns a nextest filter for the slow tests, except for the `omitted` ones and those with a `missing` requirement.
+fn slow_filter(list: &TestList, omitted: &TestList, missing: &[&str]) -> String {
+    let needing = |requirements: &[&str]| -> String {
+        requirements.iter().map(|requirement| format!(" | test(needs_{requirement})")).collect()
+    };
+    let (slow, omitted) = (list.nextest_filter(), omitted.nextest_filter());
+    format!("({slow}{}) & !({omitted}{})", needing(&requirements::ALL), needing(missing))
+}
+
+/// Returns the slow and the fast tests. A test with a requirement is always slow.
+fn divide<'a>(binaries: &'a [TestBinary], list: &TestList) -> (Vec<Test<'a>>, Vec<Test<'a>>) {
     let tests = binaries.iter().flat_map(|binary| binary.tests.iter().map(move |name| Test { binary, name }));
-    tests.partition(|test| list.contains(&test.binary.id, test.name))
+    tests.partition(|test| {
+        list.contains(&test.binary.id, test.name) || requirements::needs_any(test.name, &requirements::ALL)
+    })
 }
 
 /// Returns a package that has only slow tests.
@@ -94,6 +114,18 @@ fn cores() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_test_with_a_requirement_is_slow_and_runs_unless_that_is_missing() {
+        let tests = vec!["starts".to_owned(), "publishes_needs_curl".to_owned()];
+        let binaries = [TestBinary { id: "a".into(), executable: "a".into(), directory: ".".into(), tests }];
+        let empty = TestList::default();
+        let (slow, fast) = divide(&binaries, &empty);
+        assert_eq!((slow[0].name, fast[0].name), ("publishes_needs_curl", "starts"));
+        let filter = slow_filter(&empty, &empty, &["root"]);
+        assert!(filter.starts_with("(none() | test(needs_curl) | "), "{filter}");
+        assert!(filter.ends_with(") & !(none() | test(needs_root))"), "{filter}");
+    }
 
     #[test]
     fn each_package_needs_a_fast_test_in_any_of_its_binaries() {
