@@ -200,12 +200,20 @@ impl MeshFiles {
             keys.renew(enrolled.realm_keys.clone());
             write(&self.realm_key_file(), keys.to_text().as_bytes())?;
         }
-        if let Some(earlier) = ticket.and_then(|_| self.used_ticket()) {
+        let certify = || self.save_certificate(&enrolled.own);
+        let Some(ticket) = ticket else { return certify() };
+        if let Some(earlier) = self.used_ticket() {
             self.supersede_ticket(earlier)?;
         }
-        self.save_certificate(&enrolled.own)?;
-        // Record the ticket last, so that enrolment is retried with it if saving the certificate failed.
-        ticket.map_or(Ok(()), |ticket| write(&self.ticket(), format!("{ticket}\n").as_bytes()))
+        let record_ticket = || write(&self.ticket(), format!("{ticket}\n").as_bytes());
+        if self.is_member() {
+            // A member must use the ticket again if saving its new certificate fails.
+            certify().and_then(|()| record_ticket())
+        } else {
+            // A node without a certificate does so anyway. With one, it would take the ticket for a new one, and wait for
+            // the issuer at each start.
+            record_ticket().and_then(|()| certify())
+        }
     }
 
     /// Loads the realm keys. A damaged file yields an empty key ring, which triggers a certificate renewal.
@@ -511,7 +519,21 @@ mod tests {
     }
 
     #[test]
-    fn ticket_is_recorded_after_the_certificate() {
+    fn a_node_is_no_member_until_its_first_ticket_is_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = MeshFiles::of(dir.path());
+        let enrolled = enrolled(&Authority::generate("home"));
+        let ticket = NodeId::from_bytes([1; 32]);
+        fs::create_dir_all(files.ticket()).unwrap();
+        assert!(files.enrol(&enrolled, Some(ticket)).is_err());
+        assert!(!files.is_member());
+        fs::remove_dir(files.ticket()).unwrap();
+        files.enrol(&enrolled, Some(ticket)).unwrap();
+        assert!(files.is_member() && files.is_ticket_spent(ticket));
+    }
+
+    #[test]
+    fn a_later_ticket_is_recorded_after_the_certificate() {
         let dir = tempfile::tempdir().unwrap();
         let files = MeshFiles::of(dir.path());
         let authority = Authority::generate("home");
