@@ -25,7 +25,7 @@ const PROGRAM_VARIABLE: &str = "MACULA_TESTED_CTL";
 /// Number of log lines per node that are printed when a test fails.
 const LINES_SHOWN: usize = 40;
 
-/// Exit code of a command that no node answers.
+/// Exit code when the node is not running.
 const NO_NODE: i32 = 3;
 
 /// A simulated user with a private home directory, which isolates a test's nodes from other tests.

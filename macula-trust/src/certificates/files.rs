@@ -207,11 +207,11 @@ impl MeshFiles {
         }
         let record_ticket = || write(&self.ticket(), format!("{ticket}\n").as_bytes());
         if self.is_member() {
-            // A member must use the ticket again if saving its new certificate fails.
+            // Record the ticket last, so that enrolment is retried if saving the certificate fails.
             certify().and_then(|()| record_ticket())
         } else {
-            // A node without a certificate does so anyway. With one, it would take the ticket for a new one, and wait for
-            // the issuer at each start.
+            // Enrolment is always retried without a certificate. A certificate without a recorded ticket would make each
+            // start wait for the issuer.
             record_ticket().and_then(|()| certify())
         }
     }
